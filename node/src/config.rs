@@ -48,6 +48,7 @@ use crate::adapter::OutboxLimits;
 
 pub use crate::adapter::{DeliveryMode, OutboxPolicy, RecoveryConfig};
 pub use crate::apps::admin_ui::{AdminUiConfig, AdminUiMode};
+pub(crate) use crate::apps::gateway::TrialOptions;
 pub use crate::apps::gateway::{GatewayConfig, Placement};
 pub use crate::apps::presence::PresenceNotify;
 pub use crate::apps::push::{PushConfig, PushKey, Scope};

@@ -20,6 +20,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod window_advice;
+mod worker_settings;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -20,6 +20,8 @@ pub(crate) struct DevMember {
     pub(crate) seeds: Vec<SocketAddr>,
     /// The port in front of all nodes. Workers pass their clients to it.
     pub(crate) client_port: u16,
+    /// The same for all nodes, because that port leads to any of them.
+    pub(crate) proxy_secret: String,
     /// Whether the command is `try`.
     #[serde(default)]
     pub(crate) is_trial: bool,

@@ -11,7 +11,8 @@ use super::places::{Override, Source};
 use super::setting_checks::SettingProblem;
 use super::sources::{Reader, merge_with};
 use super::{
-    Args, AuthConfig, ConfigError, DevMember, FullConfig, NODES_DIR, SettingsReport, variables,
+    Args, AuthConfig, ConfigError, DevMember, FullConfig, NODES_DIR, SettingsReport, TrialOptions,
+    variables,
 };
 use crate::{random, system};
 
@@ -88,6 +89,11 @@ impl SettingsReport {
         })?;
         let path = |name| dir.join(name).display().to_string();
         let has_tokens = !flags.no_tokens && !own.config.base.session.is_on();
+        let nodes_dir = own.dev_dir().join(NODES_DIR);
+        let trial = flags.member.as_ref().filter(|member| member.is_trial);
+        let trial = trial.map(|_| TrialOptions::read(&nodes_dir)).transpose();
+        let trial = trial.map_err(|source| ConfigError::Unreadable { path: nodes_dir, source })?;
+        let options_file = trial.as_ref().map(|options| options.path.clone());
         let development = Development {
             token_secret_file: (has_tokens && lacks("auth.secrets"))
                 .then(|| dir.join(TOKEN_SECRET)),
@@ -99,6 +105,7 @@ impl SettingsReport {
             unread_settings: (files.is_empty() && Path::new(SETTINGS_OF_INIT).is_file())
                 .then_some(SETTINGS_OF_INIT),
             member: flags.member.clone(),
+            trial,
         };
         let apps = if flags.no_workers { "push,admin" } else { "gateway,admin" };
         let presets = [
@@ -122,8 +129,13 @@ impl SettingsReport {
             place: PLACE.to_owned(),
             source: Source::Flag,
         });
+        let files: Vec<_> = options_file.into_iter().chain(files.iter().cloned()).collect();
         let mut settings =
-            merge_with(args, files, variables::of_process()?, presets.collect(), Reader::Node)?;
+            merge_with(args, &files, variables::of_process()?, presets.collect(), Reader::Node)?;
+        if development.trial.is_some() {
+            // The application's options are not the user's settings.
+            settings.given = own.given;
+        }
         let config = &mut settings.config;
         if flags.no_tokens {
             config.auth = AuthConfig::default();
@@ -158,6 +170,10 @@ impl SettingsReport {
 impl FullConfig {
     pub(crate) fn dev_member(&self) -> Option<&DevMember> {
         self.development.as_ref()?.member.as_deref()
+    }
+
+    pub(crate) fn trial(&self) -> Option<&TrialOptions> {
+        self.development.as_ref()?.trial.as_ref()
     }
 
     /// Must come after the program's own changes: their addresses are those in front of all nodes.

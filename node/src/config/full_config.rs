@@ -1,5 +1,6 @@
 //! What [`FullConfig`] has beyond its declarations, such as the rules that span settings.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
@@ -10,7 +11,7 @@ use super::presence_checks::check_presence;
 use super::publish_checks::check_publish;
 use super::setting_checks::{SettingProblem, check_recovery_limits, require};
 use super::table::{FullConfig, SETTINGS};
-use super::{App, Config, ConfigError, DevMember};
+use super::{App, Config, ConfigError, DevMember, TrialOptions};
 use crate::auth::MayJoin;
 use crate::limits::Rate;
 use crate::server::PublishRules;
@@ -34,6 +35,17 @@ impl fmt::Debug for Reread {
     }
 }
 
+/// The keys and sections that the user has set, also to their defaults.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct GivenKeys(pub(crate) BTreeSet<String>);
+
+/// Equal values are equal settings, wherever they come from.
+impl PartialEq for GivenKeys {
+    fn eq(&self, _other: &Self) -> bool {
+        true
+    }
+}
+
 /// Which presets of the command `dev` are in effect. Its greeting shows no secret of another source.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Development {
@@ -49,6 +61,8 @@ pub(crate) struct Development {
     pub(crate) unread_settings: Option<&'static str>,
     /// Set in each node of `dev --nodes`.
     pub(crate) member: Option<Arc<DevMember>>,
+    /// Set in each node of `try`.
+    pub(crate) trial: Option<TrialOptions>,
 }
 
 impl Default for FullConfig {

@@ -82,9 +82,10 @@ impl SettingsReport {
     }
 
     /// Returns the settings. The next node that starts logs the warnings.
-    pub fn into_config(self) -> FullConfig {
+    pub fn into_config(mut self) -> FullConfig {
         *UNLOGGED.lock().unwrap_or_else(PoisonError::into_inner) =
             [self.warnings_of_sources(), self.notices].concat();
+        self.config.given.0 = self.given;
         self.config
     }
 

@@ -90,14 +90,15 @@ macro_rules! settings {
             )?)*
             /// Set if a [`Program`](crate::Program) has read the settings.
             pub(crate) reread: Option<Reread>,
+            pub(crate) given: super::full_config::GivenKeys,
             /// Set for the command `dev`.
             pub(crate) development: Option<super::Development>,
         }
 
         impl From<Config> for FullConfig {
             fn from(base: Config) -> Self {
-                let (push, auth) = Default::default();
-                Self { base, has_push_app: false, push, auth, reread: None, development: None, $($($field: $default,)?)* }
+                let (push, auth, given) = Default::default();
+                Self { base, has_push_app: false, push, auth, given, reread: None, development: None, $($($field: $default,)?)* }
             }
         }
 

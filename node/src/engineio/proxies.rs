@@ -90,18 +90,24 @@ impl TrustProxy {
         peer: SocketAddr,
         forwarded_for: impl DoubleEndedIterator<Item = &'a str>,
     ) -> SocketAddr {
+        if self.trusts(peer.ip()) { self.client_of_proxy(peer, forwarded_for) } else { peer }
+    }
+
+    /// Like [`client`](Self::client), for a peer that has proven to be a proxy.
+    pub(crate) fn client_of_proxy<'a>(
+        &self,
+        proxy: SocketAddr,
+        forwarded_for: impl DoubleEndedIterator<Item = &'a str>,
+    ) -> SocketAddr {
         let trusts_one_hop = *self == Self::Everybody;
-        let mut client = peer;
+        let mut client = proxy;
         let named = forwarded_for.rev().flat_map(|value| value.rsplit(','));
         for name in named {
-            if !self.trusts(client.ip()) {
-                break;
-            }
             // The proxy does not know its client's address, and reports a word such as "unknown".
             // The proxy itself is then the last known address.
             let Some(address) = address(name.trim()) else { break };
             client = address;
-            if trusts_one_hop {
+            if trusts_one_hop || !self.trusts(client.ip()) {
                 break;
             }
         }
@@ -166,6 +172,17 @@ mod tests {
         assert_eq!(trust("false"), TrustProxy::default());
         assert_eq!(client(&trust("false"), "10.0.0.1", &["1.2.3.4"]), "10.0.0.1:1");
         assert!(!trust("false").is_secure([10, 0, 0, 1].into(), Some("https"), false));
+    }
+
+    #[test]
+    fn proven_proxy_names_its_peer_and_only_listed_proxies_name_more() {
+        let client = |setting| {
+            let forwarded_for = ["6.6.6.6, 1.2.3.4", "127.0.0.1"].into_iter();
+            trust(setting).client_of_proxy(([127, 0, 0, 1], 1).into(), forwarded_for).to_string()
+        };
+        assert_eq!(client("false"), "127.0.0.1:0");
+        assert_eq!(client("true"), "127.0.0.1:0");
+        assert_eq!(client(r#"["127.0.0.1"]"#), "1.2.3.4:0");
     }
 
     #[test]

@@ -1,20 +1,19 @@
 //! Sets up the built-in applications that the setting `apps` names, and the static pages.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use serde_json::{Value, json};
 use tracing::warn;
 
 use super::ports::{Addresses, Port};
 use super::start_error::StartError;
+use super::worker_settings;
 use crate::adapter::DeliveryMode;
 use crate::apps::gateway::{Gateway, NodeDetails};
 use crate::apps::presence::{self, PresenceNotify, PresenceSettings};
 use crate::apps::webhook::Webhook;
 use crate::apps::{admin_ui, api, conformance, push, relay};
 use crate::auth::Tokens;
-use crate::config::{App, Config, FullConfig, ParserChoice, RecoveryConfig};
+use crate::config::{App, Config, FullConfig};
 use crate::net::ClientTls;
 use crate::server::Io;
 use crate::transport::{Accept, Pace, Pages};
@@ -163,68 +162,16 @@ pub(super) fn start_gateway(
         placement: placement.clone(),
         has_one_process: full.one_process,
         has_admin_ui: config.apps.contains(&App::Admin),
-        is_trial: full.development.iter().flat_map(|it| &it.member).any(|it| it.is_trial),
+        trial: full.trial().cloned(),
         // A worker at another node would add the hop that direct delivery saves.
         prefers_own_workers: full
             .prefer_own_workers
             .or_else(|| has_direct_namespace.then_some(true)),
         notifies_workers: *presence_notify == Some(PresenceNotify::Application),
-        settings: settings_for_workers(full),
+        settings: worker_settings::values(full),
+        written_settings: worker_settings::written(full),
     };
     let gateway = Gateway::start(io, config.gateway.clone(), details);
     io.cluster().spawn(gateway.clone().accept_workers(port.listener));
     gateway
-}
-
-/// The settings that Socket.IO has as options of its server. Durations are in milliseconds.
-fn settings_for_workers(full: &FullConfig) -> Value {
-    let FullConfig { base: config, websocket_compression, .. } = full;
-    let Config { engine, socketio, .. } = config;
-    let millis = |duration: Duration| duration.as_millis() as u64;
-    let with_max_age = |mut table: Value, max_age: Option<Duration>| {
-        table["max_age"] = json!(max_age.map(millis));
-        table
-    };
-    let cors = engine.cross_origin().map(|cors| with_max_age(json!(cors), cors.max_age));
-    let cookie = engine.cookie.as_ref().map(|cookie| with_max_age(json!(cookie), cookie.max_age));
-    let or_off = |table: Option<Value>| table.unwrap_or(Value::Bool(false));
-    let mut settings = json!({
-        "engine.add_trailing_slash": engine.add_trailing_slash,
-        "engine.allow_eio3": engine.allow_eio3,
-        "engine.allow_upgrades": engine.allow_upgrades,
-        "engine.cookie": or_off(cookie),
-        "engine.cors": or_off(cors),
-        "engine.http_compression": or_off(engine.http_compression.map(|table| json!(table))),
-        "engine.max_payload_bytes": engine.max_payload_bytes,
-        "engine.ping_interval": millis(engine.ping_interval),
-        "engine.ping_timeout": millis(engine.ping_timeout),
-        "engine.transports": engine.transports,
-        "engine.upgrade_timeout": millis(engine.upgrade_timeout),
-        "engine.websocket_compression": or_off(websocket_compression.map(|table| json!(table))),
-        "socketio.cleanup_empty_child_namespaces": socketio.cleanup_empty_child_namespaces,
-        "socketio.connect_timeout": millis(socketio.connect_timeout),
-        "socketio.parser": match socketio.parser {
-            ParserChoice::Default => "default",
-            ParserChoice::Msgpack => "msgpack",
-            ParserChoice::Custom(_) => "custom",
-        },
-        "socketio.serve_client": socketio.serve_client,
-    });
-    // Workers then ask for the line that production needs, although the preset of `dev` is longer.
-    if let Some(development) = &full.development {
-        settings["gateway.worker_timeout"] = millis(development.own_worker_timeout).into();
-    }
-    let table = |it: RecoveryConfig| json!({"max_age": millis(it.max_age), "skip_middlewares": it.skip_middlewares});
-    let mut exceptions = Vec::new();
-    for (name, namespace) in &config.namespaces {
-        if let Some(recovery) = namespace.recovery {
-            settings[format!("namespaces.{}.recovery", json!(name))] = table(recovery);
-        }
-        if namespace.recovery.is_some() || namespace.delivery == DeliveryMode::Direct {
-            exceptions.push(name);
-        }
-    }
-    settings["recovery"] = or_off(full.recovery.map(table));
-    settings["recovery_exceptions"] = json!(exceptions);
-    settings
 }

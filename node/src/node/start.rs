@@ -184,7 +184,8 @@ impl Starting {
         transport.expect_proxy_protocol(full.proxy_protocol.clone());
         io.set_transport(&transport);
         let gateway = workers_port.filter(|_| takes_workers).map(|port| {
-            let secret = full.base.gateway.proxy_secret();
+            let shared = full.dev_member().map(|member| member.proxy_secret.clone());
+            let secret = shared.unwrap_or_else(|| full.base.gateway.proxy_secret());
             transport.expect_worker_proxies(secret.clone());
             built_in_apps::start_gateway(&io, &full, port, &addresses, client_tls.clone(), secret)
         });

@@ -28,6 +28,7 @@ pub(super) struct WorkerRow {
     pub(super) owner: Owner,
     pub(super) name: u64,
     pub(super) application: Box<str>,
+    pub(super) program: Box<str>,
     pub(super) is_draining: bool,
     /// When it became the link that serves its name.
     pub(super) epoch: u64,
@@ -98,16 +99,16 @@ impl WorkerTable {
             return Outcome::Applied;
         }
         match (step, at) {
-            (WorkerStep::Up { name, application }, None) => {
-                if let Some(other) = self.rows.iter().find(|row| *row.application != *application) {
-                    return Outcome::OtherApplication((*other.application).into());
+            (WorkerStep::Up { name, application, program }, None) => {
+                if let Some(refusal) = self.refusal(&application, &program) {
+                    return refusal;
                 }
-                let application = (*application).into();
                 self.rows.push_back(WorkerRow {
                     agent,
                     owner,
                     name,
-                    application,
+                    application: (*application).into(),
+                    program: (*program).into(),
                     is_draining: false,
                     epoch: now.epoch,
                 });
@@ -125,6 +126,16 @@ impl WorkerTable {
             (WorkerStep::Up { .. }, Some(_)) | (_, None) => {}
         }
         Outcome::Applied
+    }
+
+    /// Any worker can get any client, so all must belong to one application and one program.
+    pub(super) fn refusal(&self, application: &str, program: &str) -> Option<Outcome> {
+        if let Some(other) = self.rows.iter().find(|row| *row.application != *application) {
+            return Some(Outcome::OtherApplication((*other.application).into()));
+        }
+        let mut programs = self.rows.iter().map(|row| &*row.program);
+        let other = programs.find(|other| !other.is_empty() && *other != program)?;
+        (!program.is_empty()).then(|| Outcome::OtherProgram(other.into()))
     }
 
     /// Gives a free bucket to the worker with the fewest.

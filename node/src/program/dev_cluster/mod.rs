@@ -17,7 +17,7 @@ use serde_json::Value;
 use tokio::runtime::Builder;
 
 use super::terminal::{Failure, print_warnings};
-use crate::config::{App, DevMember, FullConfig, NODES_DIR, SettingsReport};
+use crate::config::{App, DevMember, FullConfig, GatewayConfig, NODES_DIR, SettingsReport};
 use crate::limits::raise_open_files;
 use crate::node::{Addresses, Greeting, Port, Signals, StartError};
 
@@ -108,13 +108,16 @@ pub(super) fn lock_and_empty(dir: &Path, members: &[DevMember]) -> Result<File, 
             return Err(format!("another cluster uses {dir}; stop it, or set --data-dir").into());
         }
     }
-    for member in members {
-        match fs::remove_dir_all(dir.join(&member.name)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            removed => removed.map_err(failed)?,
-        }
-    }
+    members.iter().try_for_each(|member| remove_data(dir, member))?;
     Ok(lock)
+}
+
+pub(super) fn remove_data(dir: &Path, member: &DevMember) -> Result<(), Failure> {
+    let path = dir.join(&member.name);
+    match fs::remove_dir_all(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(|source| StartError::Write { path, source }.into()),
+    }
 }
 
 /// A program with its own HTTP server does not report its port, so none may be left to the system.
@@ -128,6 +131,7 @@ pub(super) fn plan_members(count: usize, client_port: u16) -> io::Result<Vec<Dev
         address
     };
     let seeds = (0..count).map(|_| free_address()).collect::<io::Result<Vec<_>>>()?;
+    let proxy_secret = GatewayConfig::default().proxy_secret();
     let member = |(cluster, number): (&SocketAddr, usize)| {
         Ok(DevMember {
             name: format!("n{number}"),
@@ -138,6 +142,7 @@ pub(super) fn plan_members(count: usize, client_port: u16) -> io::Result<Vec<Dev
             cluster: *cluster,
             seeds: seeds.clone(),
             client_port,
+            proxy_secret: proxy_secret.clone(),
             is_trial: false,
         })
     };

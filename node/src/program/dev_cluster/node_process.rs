@@ -115,6 +115,8 @@ impl NodeProcess {
             // It may have ended already.
             let _ = child.kill().await;
         }
+        self.is_ready.send_replace(false);
+        self.was_ready.set(false);
     }
 
     async fn run_once(&self) -> io::Result<std::process::ExitStatus> {

@@ -6,17 +6,21 @@ use std::fs::File;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use serde_json::Value;
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use crate::config::{App, FullConfig, NODES_DIR, SETTINGS_OF_INIT, SettingsReport};
+use super::process_tree::POLL_INTERVAL;
+use super::report;
+use crate::config::{App, FullConfig, NODES_DIR, SETTINGS_OF_INIT, SettingsReport, TrialOptions};
 use crate::node::{Addresses, Port, StartError};
-use crate::program::dev_cluster::{NodeProcess, Spread, forward, lock_and_empty, plan_members};
+use crate::program::dev_cluster::{
+    NodeProcess, Spread, forward, lock_and_empty, plan_members, remove_data,
+};
 use crate::program::terminal::{Failure, print_warnings};
 use crate::system;
 
@@ -81,13 +85,15 @@ impl Cluster {
         let ports =
             members.iter().flat_map(|it| [it.listen, it.admin, it.gateway, it.push, it.cluster]);
         let reserved = ports.filter_map(system::reserve_port).collect();
-        let lock = lock_and_empty(&base.data_dir.join(NODES_DIR), &members)?;
+        let dir = base.data_dir.join(NODES_DIR);
+        let lock = lock_and_empty(&dir, &members)?;
+        TrialOptions::clear(&dir).map_err(|source| StartError::Write { path: dir, source })?;
         let node = |member| Ok(NodeProcess::new(member, arguments.clone())?.without_ctrl_c());
         let nodes = members.into_iter().map(node).collect::<io::Result<_>>()?;
         Ok(Self { config, nodes, proxied, admin, workers, push, _reserved: reserved, _lock: lock })
     }
 
-    /// Returns only if a node fails at its first start.
+    /// Returns only if a node fails at its first start with the application's options, or without.
     pub(super) async fn serve(&self) -> Failure {
         let nodes = &self.nodes;
         let ports = async {
@@ -99,9 +105,40 @@ impl Cluster {
             )
         };
         tokio::select! {
-            Err(failure) = try_join_all(nodes.iter().map(NodeProcess::keep_running)) => failure,
+            Err(failure) = self.run_nodes() => failure,
             _ = ports => unreachable!("a bound port is served for ever"),
         }
+    }
+
+    /// Settings are fixed at a node's start, so other options of the application need a new cluster.
+    async fn run_nodes(&self) -> Result<Infallible, Failure> {
+        loop {
+            let applied = self.options();
+            let changed = async {
+                while self.options() == applied {
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                Err(failure) = try_join_all(self.nodes.iter().map(NodeProcess::keep_running)) => {
+                    return Err(failure);
+                }
+                () = changed => {}
+            }
+            self.kill().await;
+            report::show_options(&self.options());
+            self.nodes.iter().try_for_each(|node| remove_data(&self.nodes_dir(), &node.member))?;
+        }
+    }
+
+    /// The settings that the application's options need, as TOML.
+    pub(super) fn options(&self) -> String {
+        // The nodes report a file that they cannot read.
+        TrialOptions::read(&self.nodes_dir()).map(|options| options.applied).unwrap_or_default()
+    }
+
+    fn nodes_dir(&self) -> PathBuf {
+        self.config.base.data_dir.join(NODES_DIR)
     }
 
     pub(super) async fn ready(&self) {

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::cluster::{ClientPort, Cluster, other_port};
 use super::launch::Launch;
 use super::process_tree::ProcessTree;
+use crate::config::SETTINGS_OF_INIT;
 use crate::program::dev_cluster::RESTART_DELAY;
 use crate::program::init::Backend;
 
@@ -65,7 +66,8 @@ pub(super) async fn wait_for_worker(
             ));
             strangers.insert(name);
         }
-        if warn_at.take_if(|at| *at <= Instant::now()).is_some() {
+        // Only a worker can have sent options.
+        if warn_at.take_if(|at| *at <= Instant::now()).is_some() && cluster.options().is_empty() {
             warn(&format!(
                 "your application is NOT on Flotilla so far: no worker has connected in {} s.\n  \
                  If it is still starting, wait. Otherwise, its own port serves clients without the \
@@ -76,6 +78,17 @@ pub(super) async fn wait_for_worker(
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+pub(super) fn show_options(options: &str) {
+    if options.is_empty() {
+        return say("\nThe nodes start again, without the application's previous options.\n");
+    }
+    say(&format!(
+        "\nThe nodes start again with the options of your application. For production, add them \
+         to {SETTINGS_OF_INIT},\nwith the values that they have there:\n\n{}\n",
+        options.trim_end()
+    ));
 }
 
 /// `node` has the worker. All clients notice the crash of that node, whichever node they are on.

@@ -216,7 +216,8 @@ fn result(answer: ChangeResult) -> Result<(), Error> {
         | Outcome::KnownKey { .. }
         | Outcome::TooManyKeys
         | Outcome::Revoked
-        | Outcome::OtherApplication(_) => return Ok(()),
+        | Outcome::OtherApplication(_)
+        | Outcome::OtherProgram(_) => return Ok(()),
     };
     Err(kind.into())
 }

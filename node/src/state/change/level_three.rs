@@ -62,8 +62,9 @@ impl SessionEdit {
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum WorkerStep {
-    /// The worker has connected. `name` is a hash of its name.
-    Up { name: u64, application: ByteString },
+    /// The worker has connected. `name` is a hash of its name. `program` is empty below feature
+    /// level 11, and for a worker that may join any program.
+    Up { name: u64, application: ByteString, program: ByteString },
     /// The worker gets no further buckets.
     Draining,
     /// With `may_return`, the worker keeps its buckets for a moment, to reach another node.

@@ -68,6 +68,8 @@ pub enum Outcome {
     TooManyKeys,
     /// `WorkerStep::Up`: workers of this other application are connected.
     OtherApplication(ByteString),
+    /// `WorkerStep::Up`: workers of this other program are connected.
+    OtherProgram(ByteString),
     /// `Login`: the token is revoked.
     Revoked,
 }

@@ -12,6 +12,7 @@ use super::State;
 use super::change::feature_level::FeatureLevel;
 use super::change::id::{Pid, SessionId, SocketBits, SocketId};
 use super::change::login::RightHash;
+use super::change::outcome::Outcome;
 use super::change::target::Target;
 use super::change::{Change, Incarnation, Namespace, NodeId, Owner};
 use super::nodes::Node;
@@ -255,6 +256,11 @@ impl State {
         let place = self.workers.place_of(&self.nodes, key)?;
         let epoch = place.epoch.filter(|_| self.feature_level >= FeatureLevel::FOURTH);
         Some(KeyPlace { epoch, ..place })
+    }
+
+    /// Why a new worker would not be listed now.
+    pub(crate) fn refusal_of_worker(&self, application: &str, program: &str) -> Option<Outcome> {
+        self.workers.refusal(application, program)
     }
 
     /// Whether a worker has its link at this node.

@@ -24,6 +24,7 @@ impl State {
             owner: Some(proto::Owner { node: row.owner.node, incarnation: row.owner.incarnation }),
             name: row.name,
             application: row.application.to_string(),
+            program: row.program.to_string(),
             is_draining: row.is_draining,
             epoch: row.epoch,
         });
@@ -64,6 +65,7 @@ impl State {
                 owner: Owner { node: owner.node, incarnation: owner.incarnation },
                 name: row.name,
                 application: row.application.as_str().into(),
+                program: row.program.as_str().into(),
                 is_draining: row.is_draining,
                 epoch: row.epoch,
             });

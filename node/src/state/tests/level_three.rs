@@ -45,7 +45,7 @@ impl Log {
 }
 
 fn up(name: u64) -> WorkerStep {
-    WorkerStep::Up { name, application: "chat".into() }
+    WorkerStep::Up { name, application: "chat".into(), program: "".into() }
 }
 
 fn merge(target: Target, set: serde_json::Value, remove: &[&str]) -> Change {
@@ -190,9 +190,27 @@ fn link_that_moves_keeps_its_keys_and_their_epoch_when_its_old_node_ends() {
 }
 
 #[test]
+fn workers_of_two_programs_are_never_listed_together_but_one_without_a_program_joins_any() {
+    let mut log = Log::at(FeatureLevel::ELEVENTH);
+    let of = |name, program: &str| WorkerStep::Up {
+        name,
+        application: "chat".into(),
+        program: program.into(),
+    };
+    for (agent, program) in [(10, ""), (11, "chat.js"), (12, ""), (13, "chat.js")] {
+        assert_eq!(log.step(1, 0, agent, of(agent, program)), Outcome::Applied);
+    }
+    assert_eq!(log.step(2, 0, 20, of(20, "staff.js")), Outcome::OtherProgram("chat.js".into()));
+    for agent in [11, 13] {
+        log.step(1, 0, agent, WorkerStep::Gone { may_return: false });
+    }
+    assert_eq!(log.step(2, 0, 21, of(20, "staff.js")), Outcome::Applied);
+}
+
+#[test]
 fn workers_of_two_applications_are_never_listed_together() {
     let mut log = Log::at(FeatureLevel::THIRD);
-    let other = || WorkerStep::Up { name: 200, application: "game".into() };
+    let other = || WorkerStep::Up { name: 200, application: "game".into(), program: "".into() };
     log.step(1, 0, 10, up(100));
     assert_eq!(log.step(2, 0, 20, other()), Outcome::OtherApplication("chat".into()));
     assert_eq!(log.state.place_of(200), None);

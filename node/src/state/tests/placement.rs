@@ -8,7 +8,12 @@ const START_MS: u64 = 1000;
 impl Log {
     /// The worker's agent has the same number as its name.
     fn add_worker(&mut self, name: u64) {
-        self.step(1, START_MS, name, WorkerStep::Up { name, application: "chat".into() });
+        self.step(
+            1,
+            START_MS,
+            name,
+            WorkerStep::Up { name, application: "chat".into(), program: "".into() },
+        );
     }
 
     /// A client with this key connects to `node`.

@@ -17,7 +17,7 @@ use tracing::{debug, error, warn};
 use super::answer::{RefusedRequest, RequestInfo, add_headers};
 use super::body::RequestBody;
 use super::cookie::{header_text, set_cookie};
-use super::worker_proxy::restore_headers;
+use super::worker_proxy;
 use crate::adapter::{Deflate, Encoded, Outbox};
 use crate::engineio::{Encoding, RequestError, Sid, TransportKind, TrustProxy, open_packet};
 use crate::limits::ExceededRate;
@@ -149,7 +149,7 @@ impl Transport {
         let query = request.uri().query().unwrap_or_default();
         let headers = request.headers();
         engineio::query_parameter(query, "sid").is_none().then(|| {
-            let address = client_address(&self.config.trust_proxy, headers, peer).ip();
+            let address = self.client_address(headers, peer).ip();
             Visitor::new(address, query, |name| headers.get(name).map(HeaderValue::as_bytes))
         })
     }
@@ -404,9 +404,21 @@ impl Transport {
         peer: SocketAddr,
     ) -> Result<(), ExceededRate> {
         let Some(rates) = self.connection_rates.get() else { return Ok(()) };
-        let address = client_address(&self.config.trust_proxy, request.headers(), peer);
+        let address = self.client_address(request.headers(), peer);
         let mut rates = rates.lock().expect("nothing panics while it counts");
         rates.admit(address.ip(), Instant::now())
+    }
+
+    /// The address of the client behind the trusted proxies.
+    fn client_address(&self, headers: &HeaderMap, peer: SocketAddr) -> SocketAddr {
+        let trust = &self.config.trust_proxy;
+        let forwarded_for = texts(headers, "x-forwarded-for");
+        let forwarded_for = forwarded_for.iter().map(|value| &**value);
+        if worker_proxy::is_proven(headers, self.proxy_secret.get()) {
+            trust.client_of_proxy(peer, forwarded_for)
+        } else {
+            trust.client(peer, forwarded_for)
+        }
     }
 
     fn handshake<B>(&self, sid: Sid, request: &mut Request<B>, peer: SocketAddr) -> Handshake {
@@ -422,14 +434,17 @@ impl Transport {
         let mut headers = headers
             .map(|(name, value)| (name.as_str().into(), header_text(value.as_bytes()).into()))
             .collect();
-        restore_headers(&mut headers, self.proxy_secret.get().map(String::as_str));
+        let is_from_worker = worker_proxy::is_proven(request.headers(), self.proxy_secret.get());
+        worker_proxy::restore_headers(&mut headers, is_from_worker);
         let forwarded_proto = texts(request.headers(), "x-forwarded-proto");
         let is_stream_secure = extensions.remove::<Secure>().is_some();
-        let trust = &self.config.trust_proxy;
+        let has_workers_scheme = is_from_worker && worker_proxy::has_own_scheme(request.headers());
+        let trust =
+            if has_workers_scheme { &TrustProxy::Everybody } else { &self.config.trust_proxy };
         let scheme = forwarded_proto.last().map(|value| &**value);
         Handshake {
             sid: sid.as_str().into(),
-            address: client_address(trust, request.headers(), peer),
+            address: self.client_address(request.headers(), peer),
             secure: trust.is_secure(peer.ip(), scheme, is_stream_secure),
             issued_ms: since_epoch.as_millis() as u64,
             url: request.uri().to_string().into(),
@@ -554,12 +569,6 @@ fn unavailable(reason: String) -> Response<Full<Bytes>> {
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=UTF-8"));
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     response
-}
-
-/// The address of the client behind the trusted proxies.
-fn client_address(trust: &TrustProxy, headers: &HeaderMap, peer: SocketAddr) -> SocketAddr {
-    let forwarded_for = texts(headers, "x-forwarded-for");
-    trust.client(peer, forwarded_for.iter().map(|value| &**value))
 }
 
 /// All values of a header, in order. A proxy may add its own value to one from the client, which

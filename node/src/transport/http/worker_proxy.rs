@@ -5,6 +5,7 @@
 //! original values with a secret from `welcome`. Without that proof, a client could replace the
 //! values of a load balancer.
 
+use http::HeaderMap;
 use sha2::{Digest as _, Sha256};
 
 type Header = (Box<str>, Box<str>);
@@ -13,13 +14,23 @@ const SECRET_HEADER: &str = "flotilla-proxy";
 const ORIGINAL_PREFIX: &str = "flotilla-original-";
 const FORWARDING_HEADERS: [&str; 2] = ["x-forwarded-for", "x-forwarded-proto"];
 
-/// Also removes the headers of the proxy if its secret is wrong: that may be another node's.
-pub(super) fn restore_headers(headers: &mut Vec<Header>, secret: Option<&str>) {
-    let Some((_, given)) = headers.iter().find(|(name, _)| &**name == SECRET_HEADER) else {
-        return;
-    };
+/// Whether a worker's proxy has sent the request.
+pub(super) fn is_proven(headers: &HeaderMap, secret: Option<&String>) -> bool {
     // The time of a comparison of hashes tells nothing about the secret.
-    let is_proven = secret.is_some_and(|secret| Sha256::digest(secret) == Sha256::digest(&**given));
+    let pair = headers.get(SECRET_HEADER).zip(secret);
+    pair.is_some_and(|(given, secret)| Sha256::digest(given) == Sha256::digest(secret))
+}
+
+/// Whether `X-Forwarded-Proto` of a proven request is the worker's own, and not its client's.
+pub(super) fn has_own_scheme(headers: &HeaderMap) -> bool {
+    !headers.contains_key(format!("{ORIGINAL_PREFIX}x-forwarded-proto"))
+}
+
+/// Also removes the headers of the proxy if its secret is wrong: that may be another node's.
+pub(super) fn restore_headers(headers: &mut Vec<Header>, is_proven: bool) {
+    if headers.iter().all(|(name, _)| &**name != SECRET_HEADER) {
+        return;
+    }
     headers.retain_mut(|(name, _)| match name.strip_prefix(ORIGINAL_PREFIX) {
         Some(original) if is_proven && FORWARDING_HEADERS.contains(&original) => {
             *name = original.into();
@@ -46,7 +57,8 @@ mod tests {
             ]
             .map(|(name, value)| (name.into(), value.into())),
         );
-        restore_headers(&mut headers, secret);
+        let sent = HeaderMap::from_iter([(SECRET_HEADER.parse().unwrap(), given.parse().unwrap())]);
+        restore_headers(&mut headers, is_proven(&sent, secret.map(str::to_owned).as_ref()));
         headers.iter().map(|(name, value)| format!("{name}: {value}")).collect()
     }
 

@@ -28,6 +28,7 @@
 //! | --- | --- | --- |
 //! | an event and its ack | `routing/router/` | `worker_commands.rs`, `replies.rs` |
 //! | which worker gets a client | `routing/worker_pool.rs`, `routing/choice.rs`, `routing/kept_requests.rs`, `placing.rs` | |
+//! | the options of a new worker | | `option_check.rs`, and `../trial_options.rs` |
 //! | which worker runs `allowRequest` | `server_hooks.rs`, `checking_worker.rs` | |
 //! | a worker that stops or dies | `routing/router/lost_workers.rs` | `agent_task.rs` |
 //! | a node that dies | `remote_workers.rs` | `channels.rs`, `death_checks.rs` |
@@ -53,6 +54,7 @@ mod report;
 #[cfg(feature = "planted-bugs")]
 #[doc(hidden)]
 pub mod simulated;
+mod trial_options;
 mod worker_report;
 mod workers;
 
@@ -84,6 +86,7 @@ pub(crate) use clients::WorkerNamespaces;
 pub use config::GatewayConfig;
 pub use placement::Placement;
 pub(crate) use report::GatewayReport;
+pub(crate) use trial_options::TrialOptions;
 pub(crate) use worker_report::WorkerReport;
 
 /// How often a node that stops checks whether its workers have left.
@@ -171,14 +174,16 @@ pub(crate) struct NodeDetails {
     pub(crate) has_one_process: bool,
     /// Whether the admin UI has taken its namespace.
     pub(crate) has_admin_ui: bool,
-    /// Whether the node belongs to `flotilla try`.
-    pub(crate) is_trial: bool,
+    /// Set if the node belongs to `flotilla try`.
+    pub(crate) trial: Option<TrialOptions>,
     /// The setting `gateway.prefer_own_workers`.
     pub(crate) prefers_own_workers: Option<bool>,
     /// Whether `presence.notify` is `application`.
     pub(crate) notifies_workers: bool,
     /// The settings that workers compare with their own options.
     pub(crate) settings: Value,
+    /// The keys of those settings that the user has chosen.
+    pub(crate) written_settings: Vec<String>,
 }
 
 impl Gateway {

@@ -136,7 +136,7 @@ impl Gateway {
             login_waits: login_waits.filter(|(_, wait)| *wait >= LONG_WAIT).collect(),
             has_turned_away: is_recent && cluster_workers == 0,
             // A reloader such as nodemon kills the worker at each save.
-            recent_losses: if self.node.is_trial { 0 } else { recent_losses },
+            recent_losses: if self.node.trial.is_some() { 0 } else { recent_losses },
             has_one_process: self.node.has_one_process,
         }
     }

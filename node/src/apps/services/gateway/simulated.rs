@@ -39,7 +39,7 @@ impl SimulatedGateway {
         let config = GatewayConfig::default();
         let node = NodeDetails {
             has_admin_ui: false,
-            is_trial: false,
+            trial: None,
             name: "simulated".to_owned(),
             address: config.address,
             client_port: 0,
@@ -53,6 +53,7 @@ impl SimulatedGateway {
             prefers_own_workers: None,
             notifies_workers: false,
             settings: serde_json::Value::Null,
+            written_settings: Vec::new(),
         };
         Self(Gateway::start(io, config, node))
     }

@@ -130,9 +130,10 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
         }),
         Change::Worker { agent, step } => {
             let step = match step {
-                WorkerStep::Up { name, application } => Step::Up(proto::WorkerUp {
+                WorkerStep::Up { name, application, program } => Step::Up(proto::WorkerUp {
                     name: *name,
                     application: text_to_wire(application),
+                    program: text_to_wire(program),
                 }),
                 WorkerStep::Draining => Step::Draining(proto::WorkerDraining {}),
                 &WorkerStep::Gone { may_return } => Step::Gone(proto::WorkerGone { may_return }),
@@ -388,7 +389,11 @@ fn merge_from_wire(merge: proto::SessionMerge) -> Result<Change, WireError> {
 
 fn worker_from_wire(worker: proto::WorkerChange) -> Result<Change, WireError> {
     let step = match worker.step.ok_or(WireError::Missing("step"))? {
-        Step::Up(up) => WorkerStep::Up { name: up.name, application: text(up.application)? },
+        Step::Up(up) => WorkerStep::Up {
+            name: up.name,
+            application: text(up.application)?,
+            program: text(up.program)?,
+        },
         Step::Draining(proto::WorkerDraining {}) => WorkerStep::Draining,
         Step::Gone(proto::WorkerGone { may_return }) => WorkerStep::Gone { may_return },
     };
@@ -579,7 +584,11 @@ pub(super) mod tests {
                 max_bytes: 64,
                 max_total_bytes: u64::MAX,
             })),
-            worker(WorkerStep::Up { name: u64::MAX, application: "chat".into() }),
+            worker(WorkerStep::Up {
+                name: u64::MAX,
+                application: "chat".into(),
+                program: "app.js".into(),
+            }),
             worker(WorkerStep::Draining),
             worker(WorkerStep::Gone { may_return: true }),
             Change::PlaceBucket(u16::MAX),

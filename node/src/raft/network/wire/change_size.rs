@@ -82,7 +82,9 @@ fn variable_bytes(change: &Change) -> usize {
                 + field(merge.edit.set_text().len())
                 + merge.edit.remove.iter().map(|key| field(key.len())).sum::<usize>()
         }
-        Change::Worker { step: WorkerStep::Up { application, .. }, .. } => text(application),
+        Change::Worker { step: WorkerStep::Up { application, program, .. }, .. } => {
+            text(application) + text(program)
+        }
         Change::Ticket(ticket) => ticket.to_wire().encoded_len(),
         // A varint of 16 bits takes up to three bytes.
         Change::ReleaseBuckets { buckets, .. } => field(3 * buckets.len()),
@@ -172,7 +174,9 @@ mod tests {
                 merge.edit.remove = vec![text.to_string(); 100];
                 (merge.namespace, merge.target, merge.max_bytes) = (text, to, u64::MAX);
             }
-            Change::Worker { step: WorkerStep::Up { application, .. }, .. } => *application = text,
+            Change::Worker { step: WorkerStep::Up { application, program, .. }, .. } => {
+                (*application, *program) = (text.clone(), text)
+            }
             Change::Ticket(ticket) => ticket.namespace = text,
             Change::WindowKeys(keys) => *keys = vec![text; 64],
             Change::Sliced(call) => {

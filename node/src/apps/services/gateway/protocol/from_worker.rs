@@ -41,6 +41,12 @@ pub(crate) struct Hello {
     pub(crate) allow_request: Option<bool>,
     #[serde(default)]
     pub(crate) application: String,
+    /// Tells two programs of one application's name apart. Empty if the worker may join any.
+    #[serde(default)]
+    pub(crate) program: String,
+    /// Whether the worker expects the frame `settings` before `welcome`.
+    #[serde(default)]
+    pub(crate) checks_settings: bool,
     /// Whether the worker lets its sockets go when its lease ends.
     #[serde(default)]
     pub(crate) lease: bool,

@@ -19,6 +19,7 @@ use super::cores::link_phase::LinkStep;
 use super::cores::open_requests::TaskResponse;
 use super::death_checks::{incarnation_token, report_fence};
 use super::link::Link;
+use super::option_check;
 use super::pending_changes::PendingStep;
 use super::previous_link::{self, PreviousLink};
 use super::server_events::send_server_event;
@@ -63,6 +64,15 @@ pub(super) struct AgentInputs {
 
 /// Serves a worker until its stream has ended, and other workers or another agent can take over.
 pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerStream) {
+    if hello.checks_settings
+        && let Err(end) = option_check::check(&gateway, &hello, &mut stream).await
+    {
+        if end != StreamEnd::NewOptions {
+            LINKS_REFUSED.add(1);
+            warn!(worker = hello.name, reason = %end, "worker has not accepted the settings");
+        }
+        return stream.close(end).await;
+    }
     let replaced = hello.replaces.as_ref().and_then(|link| link.parse().ok());
     if let Some(agent) = replaced {
         gateway.replace_link(agent);

@@ -12,7 +12,7 @@ use super::worker_stream::StreamEnd;
 use crate::apps::services::gateway::placement::{Placement, SINGLE_KEY, hash_of};
 use crate::apps::services::gateway::protocol::Frames;
 use crate::raft::Receipt;
-use crate::state::{Change, Outcome, WorkerStep, bucket_of};
+use crate::state::{Change, FeatureLevel, Outcome, WorkerStep, bucket_of};
 
 /// How long a new worker waits for the cluster. Then it tries another node.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,10 +31,13 @@ impl WorkerListing {
         }
         let name = if link.hello.name.is_empty() { link.id } else { hash_of(&link.hello.name) };
         let application = link.hello.application.as_str().into();
-        let receipt = propose_step(link, WorkerStep::Up { name, application });
+        let has_programs = link.cluster.raft().feature_level() >= FeatureLevel::ELEVENTH;
+        let program = if has_programs { link.hello.program.as_str() } else { "" }.into();
+        let receipt = propose_step(link, WorkerStep::Up { name, application, program });
         self.keys.handle_listed();
         match tokio::time::timeout(LISTING_TIMEOUT, receipt).await {
             Ok(Ok(Outcome::OtherApplication(other))) => Err(StreamEnd::OtherApplication(other)),
+            Ok(Ok(Outcome::OtherProgram(other))) => Err(StreamEnd::OtherProgram(other)),
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(StreamEnd::Unlisted),
         }

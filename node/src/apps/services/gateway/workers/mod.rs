@@ -24,6 +24,7 @@ mod link_moves;
 mod listing;
 mod metered_stream;
 mod move_requests;
+mod option_check;
 mod pending_changes;
 mod previous_link;
 mod quiet_timer;

@@ -32,7 +32,7 @@ use crate::transport::Accept as _;
 
 const PATH: &str = "/v1/workers";
 
-const MAX_APPLICATION_BYTES: usize = 64;
+const MAX_NAME_BYTES: usize = 64;
 
 /// How long a worker may take from its TCP connection to its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
@@ -105,7 +105,9 @@ impl WorkerHandshake {
         };
         admission.admit();
         match opened {
-            Ok((stream, Some(hello))) if hello.application.len() > MAX_APPLICATION_BYTES => {
+            Ok((stream, Some(hello)))
+                if hello.application.len().max(hello.program.len()) > MAX_NAME_BYTES =>
+            {
                 LINKS_REFUSED.add(1);
                 self.warn_of_refusal(StreamEnd::LongApplication);
                 stream.close(StreamEnd::LongApplication).await;

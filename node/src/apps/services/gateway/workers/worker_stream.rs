@@ -47,10 +47,16 @@ pub(super) enum StreamEnd {
     Malformed,
     #[error("a message exceeds gateway.max_message_bytes")]
     TooLarge,
-    #[error("the name of an application has at most 64 bytes")]
+    #[error("the frame `settings` needs the reply [0, [\"options\", text]]")]
+    NoOptions,
+    #[error("the nodes start again with the options of the application")]
+    NewOptions,
+    #[error("the name of an application or a program has at most 64 bytes")]
     LongApplication,
     #[error("one cluster serves one application, and this one has workers of {0:?}")]
     OtherApplication(ByteString),
+    #[error("one cluster serves one program, and this one has workers of {0:?}")]
+    OtherProgram(ByteString),
     #[error("the cluster has not taken the worker in time")]
     Unlisted,
     #[error("the node was declared dead, and other workers have got the clients")]
@@ -275,9 +281,13 @@ impl WorkerStream {
                 StreamEnd::Hello
                 | StreamEnd::Malformed
                 | StreamEnd::TooLarge
+                | StreamEnd::NoOptions
                 | StreamEnd::LongApplication => VIOLATION_CODE,
-                StreamEnd::OtherApplication(_) => OTHER_APPLICATION_CODE,
+                StreamEnd::OtherApplication(_) | StreamEnd::OtherProgram(_) => {
+                    OTHER_APPLICATION_CODE
+                }
                 StreamEnd::Unlisted
+                | StreamEnd::NewOptions
                 | StreamEnd::NodeEnded
                 | StreamEnd::OutOfService
                 | StreamEnd::UnknownTicket
