@@ -13,7 +13,7 @@ const ANY_PORT = "--host 127.0.0.1 --port 0";
 const GUNICORN = "gunicorn --no-control-socket -b 127.0.0.1:0";
 const UWSGI = "uwsgi --http-socket 127.0.0.1:0 --master --die-on-term --module app:app";
 const REGISTER = { NODE_OPTIONS: `--require "${path("node/register.js")}"` };
-const IMPORT = { PACKAGE: "@flotilla/socket.io" };
+const IMPORT = { PACKAGE: "@flotilla/socket.io", FLOTILLA_HANDOVER: "seamless" };
 
 /** The name in the manual, the command, the `KIND` of `app.py`, and further variables. */
 const PYTHON = [

@@ -61,7 +61,8 @@ test("a moved link keeps its sockets, running handlers and questions, and counts
 
   link.send(["move", "a ticket"]);
   const next = await node.link({ ...WELCOME, link: "second", arrival: "a token" });
-  assert.deepEqual(next.hello, { ...link.hello, ticket: "a ticket" });
+  const { checks_settings, ...hello } = link.hello;
+  assert.deepEqual([checks_settings, next.hello], [true, { ...hello, ticket: "a ticket" }]);
   assert.deepEqual(await link.take("moved"), ["moved", "a token"]);
   link.send(["stopping"], ["moved"]);
   await until("the end of the first WebSocket", () => isClosed(link));

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ask } from "./lib/clients.mjs";
 import { startCluster, until } from "./lib/cluster.mjs";
-import { connected, serve } from "./lib/servers.mjs";
+import { connected, nextWarning, serve } from "./lib/servers.mjs";
 
 test("with two workers at one node", async (t) => {
   const cluster = await startCluster(t, 1);

@@ -10,7 +10,7 @@ import { ask, connect } from "./lib/clients.mjs";
 import { path, startCluster, until, untilWorkers, within } from "./lib/cluster.mjs";
 
 const REGISTER = { NODE_OPTIONS: `--require "${path("node/register.js")}"` };
-const IMPORT = { PACKAGE: "@flotilla/socket.io" };
+const IMPORT = { PACKAGE: "@flotilla/socket.io", FLOTILLA_HANDOVER: "seamless" };
 
 /** `urls` of the process are its two ports. */
 async function startWorker(cluster, count, env) {

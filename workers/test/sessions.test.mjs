@@ -139,9 +139,9 @@ for (const [where, start] of Object.entries(SETUPS)) {
     const members = await Promise.all([7, "7", "07"].map((user, i) => member(t, setup, setup.urls[i], { user })));
     io.session({ user: 7 }).emit("news", "number");
     io.session({ user: "7" }).session({ user: 7 }).emit("news", "both");
-    for (const server of setup.servers) server.local.session({ user: "7" }).emit("news", "local");
-    const seen = (await seenBy(members, io)).map((values) => values.sort());
-    assert.deepEqual(seen, [["both", "local", "number"], ["both", "local", "number"], []]);
+    assert.deepEqual(await seenBy(members, io), [["number", "both"], ["number", "both"], []]);
+    const local = await Promise.all(setup.servers.map((server) => server.local.session({ user: "7" }).fetchSockets()));
+    assert.deepEqual(new Set(local.flat().map(({ session }) => session.user)), new Set([7, "7"]));
     assert.throws(() => io.session({ team: "7" }).session({ team: 7 }), /two values/);
   });
 

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { next } from "./lib/clients.mjs";
-import { startCluster, until } from "./lib/cluster.mjs";
+import { startCluster } from "./lib/cluster.mjs";
 import { pair, serve } from "./lib/servers.mjs";
 
 const RECOVERY = { "recovery.skip_middlewares": false };

@@ -51,7 +51,7 @@ test("with placement, such calls reach nobody, and cause one warning", async (t)
   assert.match(worker.output, /reaches nobody.*placement.*emitter/);
 });
 
-const LOCAL_WARNING = /disconnectSockets\(\) without a room or a filter reaches only its own/g;
+const LOCAL_NOTICE = /Flotilla: .*disconnectSockets\(\) without a room or a filter reaches only its own/g;
 
 test("shutdown code that disconnects all sockets spares the clients of the next worker", async (t) => {
   const cluster = await startCluster(t, 1);
@@ -67,7 +67,7 @@ test("shutdown code that disconnects all sockets spares the clients of the next 
   );
   assert.equal(await stopping.stop("SIGTERM"), 0, stopping.output);
   assert.deepEqual(await within("the last emit", Promise.all(outcomes)), ["last", "last"]);
-  assert.equal(stopping.output.match(LOCAL_WARNING).length, 1, stopping.output);
+  assert.equal(stopping.output.match(LOCAL_NOTICE).length, 1, stopping.output);
 });
 
 test("io.local spares released sockets, but a running handler can still ban its client", async (t) => {
@@ -114,11 +114,11 @@ test("between the signal and the handover, such a disconnect ends the worker's o
   await link.take("accept");
   await until("the last emit", () => kinds().includes("emit"));
   assert.deepEqual(kinds(), ["disconnect", "emit"]);
-  assert.equal(worker.output.match(LOCAL_WARNING).length, 1, worker.output);
+  assert.equal(worker.output.match(LOCAL_NOTICE).length, 1, worker.output);
 });
 
 test("while a closed server finishes a handler, only a disconnect with a room or a filter is sent", async (t) => {
-  const warnings = t.mock.method(console, "error", () => {});
+  const stderr = t.mock.method(process.stderr, "write").mock;
   const { io, link } = await scriptedServer(t, {}, { flotilla: { drainTimeout: 600_000 } });
   const socket = await admit(io, link, 1);
   let finish;
@@ -128,7 +128,7 @@ test("while a closed server finishes a handler, only a disconnect with a room or
   const closed = io.close();
   await until("the release", () => link.isReleased);
   io.local.disconnectSockets();
-  assert.equal(warnings.mock.callCount(), 0);
+  assert.equal(stderr.calls.filter((call) => String(call.arguments[0]).match(LOCAL_NOTICE)).length, 0);
   io.disconnectSockets();
   io.except("admins").disconnectSockets();
   io.in("banned").disconnectSockets();
@@ -140,7 +140,7 @@ test("while a closed server finishes a handler, only a disconnect with a room or
     ["sockets_disconnect", "/", ["banned"], [], false],
     ["where", { user: 7 }, "sockets_disconnect", "/", [], [], false],
   ]);
-  assert.equal(warnings.mock.callCount(), 1);
+  assert.equal(stderr.calls.filter((call) => String(call.arguments[0]).match(LOCAL_NOTICE)).length, 1);
 });
 
 test("a node that stops ends the last link and its open question", async (t) => {

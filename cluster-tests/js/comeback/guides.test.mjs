@@ -27,7 +27,8 @@ async function startWorker(site, language, code, env, launcher = []) {
     js: (port) => [process.execPath, site.write(`app-${port}.js`, code.replace(/\b(8080|3000)\b/, port))],
     python: (port) => [PYTHON, ...launcher, "-m", "uvicorn", "main:app", "--port", port],
   };
-  const start = async () => site.nodeOf(await site.addWorker(commands[language], { env: { FLOTILLA_PROGRAM: "guide", ...env } }));
+  const start = async () =>
+    site.nodeOf(await site.addWorker(commands[language], { env: { FLOTILLA_PROGRAM: "guide", ...env } }));
   await site.startNodes();
   await start();
   return () => start().then(() => site.workers[0].stop("SIGTERM"));

@@ -119,7 +119,11 @@ test("the command from pip runs three nodes", async (t) => {
 
   for (const [index, [name, command]] of Object.entries(WORKERS).entries()) {
     await t.test(`${name} serves through the kill of a node, and hands over at Ctrl-C`, async (t) => {
-      const variables = { ...env, FLOTILLA_HANDOVER: name === "uvicorn" ? "reconnect" : "seamless", FLOTILLA_PROGRAM: "app" };
+      const variables = {
+        ...env,
+        FLOTILLA_HANDOVER: name === "uvicorn" ? "reconnect" : "seamless",
+        FLOTILLA_PROGRAM: "app",
+      };
       const startWorker = () => untilLogged(/worker has connected/, () => new Console(t, command, variables));
       const first = await startWorker();
       const [, kill] = await dev.shows(new RegExp(`n${index + 1}: (taskkill /F /PID \\d+)`));

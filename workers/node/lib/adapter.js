@@ -12,7 +12,7 @@ const { exceededLimit, roomName, roomNames } = require("./rooms");
 const { takeNotes } = require("./saved-data");
 const { filterOwnSockets, sessionsByHandshake } = require("./session-api");
 const { SENDER, handleOf, hookNamespace } = require("./socket");
-const { warnNow, warnOnce } = require("./warnings");
+const { printNotice, warnOnce } = require("./warnings");
 
 /** @import { Packet } from "./engine" */
 /** @import { SocketHandle } from "./handle" */
@@ -23,8 +23,10 @@ const { warnNow, warnOnce } = require("./warnings");
 const OWN_SOCKETS = 4;
 
 const SHUTDOWN_DISCONNECT =
-  "This worker is stopping, so disconnectSockets() without a room or a filter reaches only its own remaining sockets. " +
-  "Remove the call from the shutdown code, or use io.local. To disconnect the clients of all workers, use @flotilla/socket.io/emitter";
+  "this worker is stopping, so disconnectSockets() without a room or a filter reaches only its own remaining sockets. " +
+  "@flotilla/socket.io/emitter reaches the clients of all workers";
+
+let hasNotedShutdownDisconnect = false;
 
 /** @param {any} details a row of the frame `sockets` */
 function remoteDetails(details) {
@@ -377,7 +379,10 @@ class ClusterAdapter extends Adapter {
     const { rooms, flags } = options;
     const isShutdownCall = (isExiting || isStopped) && rooms.size === 0 && !flags?.session;
     if (!isShutdownCall && !flags?.local) return this.disconnectTarget(options, close);
-    if (!flags?.local) warnNow("shutdown disconnect", SHUTDOWN_DISCONNECT);
+    if (!flags?.local && !hasNotedShutdownDisconnect) {
+      hasNotedShutdownDisconnect = true;
+      printNotice(SHUTDOWN_DISCONNECT);
+    }
     if (!this.#hasReleasedAtStop) this.disconnectTarget({ ...options, flags: { ...flags, local: true } }, close);
   }
 
