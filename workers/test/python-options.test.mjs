@@ -58,9 +58,9 @@ asyncio.run(main())`,
 const [ASGI, FLASK] = Object.values(PROGRAMS);
 const OPTIONS = `max_http_buffer_size=5e6, cors_allowed_origins=["https://app.example"], ping_interval=5`;
 const BLOCK = `engine.cors.origin = ["https://app.example"]
+engine.cors.credentials = true
 engine.max_payload_bytes = 5000000
 engine.ping_interval = "5000ms"
-engine.cors.credentials = true
 engine.path = "/live/socket.io"`;
 
 async function start(t, program) {
@@ -105,7 +105,7 @@ describe("a Python server", { concurrency: 2 }, () => {
     assert.deepEqual(await link.take("options"), ["options", ""]);
     link.welcome();
     await app.says(/linked to the node/);
-    assert.match(app.output, /^# engine.cors.origin: like.*\nengine.ping_interval = "5000ms"$/m);
+    assert.match(app.output, /^# engine.cors.origin: like.*\n#.*\nengine.ping_interval = "5000ms"$/m);
     assert.doesNotMatch(app.output, /max_payload_bytes|engine.path/);
   });
 

@@ -180,7 +180,7 @@ print(versions.version_warnings("threading"))`;
   assert.match(output, /flask-socketio [\d.]+ is too old.*"flask-socketio>=99"/);
 });
 
-test("options that the worker cannot follow are named, and the printed settings end the warning", async (t) => {
+test("options that the worker cannot follow are named, and the printed settings let it start", async (t) => {
   const options = {
     compression_threshold: 200,
     http_compression: true,
@@ -190,15 +190,14 @@ test("options that the worker cannot follow are named, and the printed settings 
     monitor_clients: false,
     max_binary_attachment_count: 11,
   };
-  async function outputWith(settings) {
+  async function spawnWith(settings) {
     const cluster = await startCluster(t, 1, settings);
     const worker = cluster.spawn(APP, cluster.nodes, { WEB_SERVER: "threads", OPTIONS: JSON.stringify(options) });
-    await worker.until("a link or a refusal", () =>
-      /^linked to the node|restart them:\n\n[^]*\n\n/m.test(worker.output),
-    );
-    return worker.output;
+    return worker;
   }
-  const output = await outputWith({});
+  const refused = await spawnWith({});
+  assert.equal(await within("the exit", refused.ended, () => refused.output), 3);
+  const { output } = refused;
   for (const name of ["engineio_logger", "monitor_clients", "max_binary_attachment_count"])
     assert.match(output, new RegExp(`^${name}`, "m"));
   const settings = Object.fromEntries([...output.matchAll(/^(engine\.\S+) = (.*)$/gm)].map(([, ...pair]) => pair));
@@ -207,7 +206,9 @@ test("options that the worker cannot follow are named, and the printed settings 
     "engine.cors.origin": '["https://app.example"]',
     "engine.cors.credentials": "true",
   });
-  assert.doesNotMatch(await outputWith(settings), /need these settings|lack the settings/);
+  const worker = await spawnWith(settings);
+  await worker.until("a link", () => /^linked to the node/m.test(worker.output));
+  assert.doesNotMatch(worker.output, /need these settings/);
 });
 
 const SEED = process.env.SEED ?? String(Date.now());

@@ -126,7 +126,7 @@ for (const webServer of ["aiohttp", "threads"]) {
     };
     const worker = await startServer(cluster, webServer, cluster.nodes, { OPTIONS: JSON.stringify(options) });
     assert.match(worker.output, /need these settings on the nodes:\nengine.ping_interval = "2500ms"$/m);
-    assert.doesNotMatch(worker.output, /ping_timeout|cors/);
+    assert.doesNotMatch(worker.output, /ping_timeout|^engine.cors/m);
     assert.equal(await next(open(t, url, { auth: { banned: true } }), "disconnect"), "io server disconnect");
 
     const client = await connect(t, url, { extraHeaders: { origin: "https://foreign.example" } });

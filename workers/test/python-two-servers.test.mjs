@@ -78,6 +78,10 @@ members, public = ASGIApp(create(True)), ASGIApp(create(False))
 async def route(scope, receive, send):
     await (members if scope.get("path", "").startswith("/socket.io") else public)(scope, receive, send)
 serve(route)`,
+  "the second one only emits": `
+members, public = threaded(True), threaded(False)
+public.start()
+members.emit("secret")`,
   "nested in WSGI, under wsgiref": `
 from wsgiref.simple_server import make_server
 make_server("127.0.0.1", 0, ${NESTED_WSGI}).serve_forever()`,

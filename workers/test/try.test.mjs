@@ -177,6 +177,18 @@ describe("an application on the cluster", { concurrency: 2 }, () => {
     assert.doesNotMatch(fs.readFileSync(join(folder, "flotilla/settings.toml"), "utf8"), /^max_payload_bytes/m);
   });
 
+  test("gets its Python options and its path at the nodes", async (t) => {
+    const server = PYTHON_SERVER.replace(
+      '"asgi"',
+      '"asgi", max_http_buffer_size=10**7, cors_allowed_origins="*"',
+    ).replace("ASGIApp(sio)", 'ASGIApp(sio, socketio_path="live")\nsio.on("upload", lambda sid, text: len(text))');
+    const trial = start(t, project({ "main.py": server }), ["python", "main.py"], { env: WITH_PYTHON });
+    const client = await connect(t, await trial.url(), { path: "/live" });
+    assert.equal(await ask(client, "upload", "x".repeat(2e6)), 2e6);
+    assert.match(trial.output, /max_payload_bytes = 10000000/);
+    assert.doesNotMatch(trial.output, /no link|need these settings/);
+  });
+
   test("keeps its port, tokens and /admin, survives the printed kill, and gives its exit code", async (t) => {
     const folder = project({ "server.js": SERVER, "package.json": '{ "scripts": { "start": "node server.js" } }' });
     const trial = start(t, folder, ["npm", "start"], { env: { FLOTILLA_CLUSTER__LEASE: "4s" } });

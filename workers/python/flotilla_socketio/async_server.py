@@ -143,7 +143,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
     async def _pass_on(self, *args: Any, **options: Any) -> Any:
         """Replaces `handle_request` of python-engineio, which each web server calls."""
         assert self.bridge
-        two_servers.check_arrival(self)
+        two_servers.check_use(self)
         if (arrivals := middleware.arrivals.get()) is not None:
             arrivals.append(args[0])
             contexts.note_middleware()

@@ -11,7 +11,7 @@ from socketio import exceptions  # type: ignore[import-untyped]
 from flotilla_worker import AsyncEmitter, Emitter
 from flotilla_worker.session import Filter, checked_filter, matches
 
-from . import process
+from . import process, two_servers
 from .bridge import Bridge, Runner
 from .engine_sockets import ALWAYS_EMPTY, EngineSockets
 from .kept_manager import KeptManager, is_queue
@@ -110,6 +110,7 @@ class BaseServer:
         """A process that imports the application but serves nobody, such as a task queue, has no link."""
         if self.bridge and self.bridge.is_started:
             return None
+        two_servers.check_use(self)
         if self.bridge and not self._emitter:
             self.bridge.warn_once(
                 "push", "an emit waits for the start of the server. Without one, set FLOTILLA_PUSH_URL"

@@ -150,8 +150,8 @@ def differences(options: Options, actual: dict[str, Any], paths: list[str], node
         differing["cors_credentials"] = None if callable(origins) else bool(given.get("cors_credentials", True))
         settings = settings | {"cors_allowed_origins": "engine.cors.origin"}
     found = [
-        Difference(option, settings[option], value if is_value(option, value) else None)
-        for option, value in differing.items()
+        Difference(option, settings[option], differing[option] if is_value(option, differing[option]) else None)
+        for option in sorted(differing)
     ]
     # python-engineio serves each path that begins with its own.
     if paths and not f"{node_path.rstrip('/')}/".startswith(tuple(map(in_url, paths))):

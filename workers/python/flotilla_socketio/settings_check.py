@@ -17,8 +17,8 @@ ESSENTIAL = (
     "socketio.parser",
 )
 REFUSAL = (
-    "The nodes lack the settings for these options of this server: %s. Put this into the settings of all nodes, and "
-    "restart them:\n\n%s\n"
+    "The options or the path of this Socket.IO server need other settings on the nodes. Put this into the settings of "
+    "all nodes, and restart them:\n\n%s\n"
 )
 
 
@@ -40,10 +40,10 @@ class SettingsCheck:
             found = differences(self._options, DEFAULTS, self.paths, DEFAULT_PATH)
             return block_of(it for it in self._unwritten(found) if it.has_value)
         found = self._differences(offer)
-        if names := [it.option for it in self._unwritten(found) if it.has_value and it.key in ESSENTIAL]:
-            raise ConfigurationError(REFUSAL % (", ".join(names), block_of(self._unwritten(found))))
-        if names := [it.option for it in found if it.key in self.written]:
-            log.info("the settings of the nodes replace these options: %s", ", ".join(names))
+        if any(it.has_value and it.key in ESSENTIAL for it in self._unwritten(found)):
+            raise ConfigurationError(REFUSAL % block_of(self._unwritten(found)))
+        if keys := {it.key for it in found} & self.written:
+            log.info("these settings of the nodes replace options of this server: %s", ", ".join(sorted(keys)))
         return ""
 
     def report(self, welcome: dict[str, Any]) -> None:

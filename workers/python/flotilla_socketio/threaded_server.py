@@ -138,7 +138,7 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
         if not (bridge := self.bridge):
             return super().handle_request(environ, start_response)
         if not is_test_request.get():
-            two_servers.check_arrival(self)
+            two_servers.check_use(self)
         if ARRIVALS in environ:
             return answer_wsgi_replay(environ, start_response)
         self._start()
@@ -261,7 +261,7 @@ class WSGIApp(middleware.WSGIApp):  # type: ignore[misc]
                 self._is_checked = True
                 two_servers.check_application(two_servers.serving_or(self.engineio_app), self)
             if not is_test_request.get():
-                two_servers.check_arrival(self.engineio_app)
+                two_servers.check_use(self.engineio_app)
             self.engineio_app._start()
             if self.engineio_app.bridge:
                 answer = fronts.serve_wsgi(self.engineio_app, self.engineio_path, environ, start_response)

@@ -85,6 +85,10 @@ def handlers_of(server: Any) -> set[tuple[str, str, object]]:
     return {(space, name, behaviour_of(handler)) for space, name, handler in handlers}
 
 
+def events_of(server: Any) -> set[tuple[str, str]]:
+    return {(space, name) for space, name, _ in handlers_of(server)}
+
+
 def lacks_handlers(chosen: Any, served: Iterable[Any]) -> bool:
     """`chosen` gets all clients, so it must have each handler of the other servers."""
     return role() != "job" and any(it is not chosen and handlers_of(it) - handlers_of(chosen) for it in served)
@@ -97,16 +101,20 @@ def chosen_server(apps: Iterable[object]) -> Any:
     # A test suite starts the same server again, or creates one for each test.
     candidates = [server for server in process.servers if not server.bridge.is_started] or process.servers[-1:]
     if len(candidates) > 1:
-        served = [server for app in apps for server in served_by(app) if handlers_of(server)]
-        with_handlers = [server for server in candidates if handlers_of(server)]
-        candidates = [server for server in candidates if server in served] or with_handlers or candidates
+        candidates = [server for server in candidates if handlers_of(server)] or candidates
+        served = [server for app in apps for server in served_by(app)]
+        chosen = [server for server in candidates if server in served] or candidates
+        # A server with further events is no copy, and may get its own port later.
+        if any(events_of(server) - events_of(chosen[-1]) for server in candidates):
+            process.fail(ConfigurationError(process.TWO_SERVERS))
+        candidates = chosen
     if lacks_handlers(candidates[-1], candidates):
         process.fail(ConfigurationError(process.TWO_SERVERS))
     return candidates[-1]
 
 
-def check_arrival(server: Any) -> None:
-    """Called when a request for Socket.IO reaches `server`, in whatever way the application has routed it."""
+def check_use(server: Any) -> None:
+    """Called when `server` emits, or gets a request in whatever way the application has routed it."""
     if len(process.servers) > 1 and server.bridge and lacks_handlers(serving_or(server), [server]):
         process.fail(ConfigurationError(process.TWO_SERVERS))
 
