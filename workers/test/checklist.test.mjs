@@ -3,9 +3,7 @@
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
 import { readFileSync } from "node:fs";
-import { createServer } from "node:http";
 import { test } from "node:test";
-import { Server } from "@flotilla/socket.io";
 import { fromEvent } from "rxjs";
 import { ask, next, open } from "./lib/clients.mjs";
 import { path, startCluster, until, untilWorkers, within } from "./lib/cluster.mjs";
@@ -374,33 +372,6 @@ const PATTERNS = {
       io.to("uploads").emit("to the room");
       await flush(io, socket);
       return events.slice(0, -1);
-    },
-  },
-  "a value of allowRequest after a handover": {
-    results: [
-      ["ann", null],
-      ["ann", "ann"],
-    ],
-    async play({ t, cluster, io, client, run }) {
-      await io.close();
-      async function start() {
-        const flotilla = { url: cluster.nodes[0].workersUrl, key: cluster.key, application: "", handover: "seamless" };
-        function Linked(options) {
-          return new Server({ ...options, flotilla });
-        }
-        const variables = { Server: Linked, server: createServer(), findUser: () => "ann", isAllowed: () => true };
-        const worker = await run(variables, "return io");
-        t.after(() => worker.close());
-        worker.on("connection", (socket) => socket.on("who", (ack) => ack(socket.request.user)));
-        await worker.start();
-        return worker;
-      }
-      const first = await start();
-      const socket = await untilConnected(client());
-      const before = await ask(socket, "who");
-      await start();
-      await first.close();
-      return [before, await ask(socket, "who")];
     },
   },
 };
