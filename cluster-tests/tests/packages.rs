@@ -110,7 +110,9 @@ async fn debian_package_has_a_program_a_unit_and_settings_that_fit() {
         assert!(unit.contains(start), "{unit}");
 
         let root = directory.path().join("root");
-        shell(&root, "usr/bin/flotilla --config etc/flotilla.toml --check-config").await;
+        let check = "usr/bin/flotilla --config etc/flotilla.toml --check-config";
+        let secret = "FLOTILLA_CLUSTER__SECRET=$(usr/bin/flotilla secret)";
+        shell(&root, &format!("! {check} && {secret} {check}")).await;
         // `systemd-analyze` requires the program to exist, so point the unit at the unpacked one.
         let verify = "command -v systemd-analyze || exit 0
             unit=usr/lib/systemd/system/flotilla.service

@@ -100,6 +100,7 @@ fn local(clients: &[(SocketId, SessionId)], keys: &SessionKeys) -> Local {
 
 fn up((socket, session): (SocketId, SessionId)) -> Change {
     Change::SocketUp(Box::new(SocketUp {
+        parent: 0,
         socket,
         pid: Pid::random(),
         namespace: "/".into(),

@@ -92,6 +92,7 @@ fn drop_rows(bench: &mut Bench) {
 
 fn up(socket: SocketId) -> Change {
     Change::SocketUp(Box::new(SocketUp {
+        parent: 0,
         socket,
         pid: Pid::random(),
         namespace: "/".into(),

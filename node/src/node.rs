@@ -286,13 +286,14 @@ impl Node {
         let events = self.client_events.clone();
         let name = self.config.base.node.name.clone();
         let machine = admin_view.clone();
+        let io = self.io.clone();
         let monitor = ServiceMonitor::start(
             self.io.cluster(),
             name,
             self.gateway.clone(),
             events,
             move || admin_view.table_usage(),
-            move |name| machine.machine_warnings(name),
+            move |name| [machine.machine_warnings(name), io.copy_warnings(name)].concat(),
         );
         let admin = admin.with_monitor(monitor);
         let has_admin_ui = self.config.base.apps.contains(&App::Admin);

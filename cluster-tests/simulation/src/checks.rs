@@ -98,6 +98,20 @@ pub enum Violation {
         machine: usize,
         ms: u64,
     },
+    /// The single task started while it ran elsewhere, or with an old epoch.
+    SecondTask {
+        machine: usize,
+        epoch: u64,
+    },
+    /// The single task ran nowhere after a long period without faults.
+    NoTask {
+        ms: u64,
+    },
+    /// A node took itself for the only leader after its successor had done so.
+    SecondLeader {
+        machine: usize,
+        term: u64,
+    },
     /// A dead node's sockets were still in the state.
     Ghosts {
         machine: usize,
@@ -131,6 +145,13 @@ impl fmt::Display for Violation {
             Self::Lost { label, by } => write!(f, "{label:?} was agreed; client {by} lacks it"),
             Self::Late { label, by } => {
                 write!(f, "{label:?} was acknowledged before client {by} of its node had it")
+            }
+            Self::SecondTask { machine, epoch } => {
+                write!(f, "n{machine} started the single task out of turn, with epoch {epoch}")
+            }
+            Self::NoTask { ms } => write!(f, "no machine ran the single task at {ms} ms"),
+            Self::SecondLeader { machine, term } => {
+                write!(f, "n{machine} still led in term {term}, beside its successor")
             }
             Self::Disturbed { what } => write!(f, "a large packet has caused {what}"),
             Self::Doubled { label, by } => write!(f, "client {by} heard {label:?} again"),

@@ -21,6 +21,7 @@ mod report;
 mod restarts;
 mod run;
 mod sickness;
+mod single_task;
 mod traffic;
 mod travel;
 mod uplinks;

@@ -19,6 +19,7 @@ use turmoil::net::{TcpListener, TcpStream};
 use super::client::{Client, Clients};
 use super::firewall::Firewall;
 use super::history::{Event, History};
+use super::single_task::SingleTask;
 use super::traffic::{Life, Town};
 use super::travel::{self, Gate};
 use super::uplinks::Uplinks;
@@ -35,14 +36,14 @@ const SNAPSHOT_INTERVAL: u64 = 250;
 const REPLACE_VOTER_AFTER: Duration = Duration::from_secs(10);
 
 /// All fixed seeds are smaller, so they keep their histories.
-const FIRST_SEED_WITH_GRACE: u64 = 1_000_000;
+pub(super) const FIRST_LARGE_SEED: u64 = 1_000_000;
 
 static STALL_GRACE: OnceLock<Duration> = OnceLock::new();
 
 /// Gives all machines of this process the default `cluster.stall_grace`, for five in eleven large
 /// seeds. No other choice divides the seed by eleven.
 pub fn choose_stall_grace(seed: u64) {
-    if seed >= FIRST_SEED_WITH_GRACE && seed % 11 < 5 {
+    if seed >= FIRST_LARGE_SEED && seed % 11 < 5 {
         STALL_GRACE.get_or_init(|| Duration::from_secs(2));
     }
 }
@@ -63,6 +64,7 @@ pub(super) struct Machine {
     pub(super) history: History,
     pub(super) town: Town,
     pub(super) uplinks: Uplinks,
+    pub(super) single_task: Option<SingleTask>,
     /// Only the simulations that set rules pay for a firewall.
     pub(super) firewall: OnceLock<Firewall>,
     /// The raft instance of the running process, if there is one.
@@ -91,6 +93,7 @@ impl Machine {
             history: History::default(),
             town: Town::default(),
             uplinks: Uplinks::default(),
+            single_task: None,
             firewall: OnceLock::new(),
             raft: Mutex::default(),
         })
@@ -103,6 +106,9 @@ impl Machine {
         let clients = Clients::default();
         tasks.spawn(note_fences(self.number, backbone.raft.clone(), self.history.clone()));
         tasks.spawn(self.gate(&backbone, &clients, &tasks).keep());
+        if let Some(task) = self.single_task.clone() {
+            tasks.spawn(task.run(self.number, backbone.raft.clone()));
+        }
         for namespace in CLIENT_NAMESPACES {
             tasks.spawn(self.clone().run_clients(
                 namespace,

@@ -15,8 +15,9 @@ use super::faults::{
     Episode, Fault, FaultKind, LONG_CALM_MS, MAX_LATENCY, Network, simulated_network,
 };
 use super::history::{Answer, Event, History};
-use super::machine::{Machine, name, stall_grace};
+use super::machine::{FIRST_LARGE_SEED, Machine, name, stall_grace};
 use super::observer::Observer;
+use super::single_task::SingleTask;
 use super::traffic::Town;
 use super::uplinks::Uplinks;
 
@@ -96,6 +97,8 @@ pub struct Coverage {
     /// Faults that hit a sender or its keepers just after a parcel.
     pub parcels_hit: usize,
     pub large_packets: usize,
+    /// How often the single task has moved.
+    pub task_moves: usize,
 }
 
 impl Coverage {
@@ -112,6 +115,7 @@ impl Coverage {
         self.tickets += other.tickets;
         self.parcels_hit += other.parcels_hit;
         self.large_packets += other.large_packets;
+        self.task_moves += other.task_moves;
     }
 }
 
@@ -186,6 +190,7 @@ impl World {
         // Half of the seeds have a small skew, because the time that a client may stay away is
         // certain only if the clocks agree.
         let max_skew_ms = if seed.is_multiple_of(2) { 20_000 } else { 2_000 };
+        let single_task = (seed >= FIRST_LARGE_SEED).then(SingleTask::default);
         let machines: Vec<_> = (0..count)
             .map(|number| {
                 // Many disks confirm a write immediately, like an operating system's page cache.
@@ -201,6 +206,7 @@ impl World {
                     history: history.clone(),
                     town: town.clone(),
                     uplinks: uplinks.clone(),
+                    single_task: single_task.clone(),
                     firewall: Default::default(),
                     raft: Mutex::new(Weak::new()),
                 })
@@ -243,6 +249,7 @@ impl World {
         }
         self.pass(LONG_CALM_MS)?;
         self.observer.check_available(self.ms, &self.machines);
+        self.machines[0].single_task.iter().for_each(|task| task.check_running(self.ms));
         self.pass(LAST_WORDS_MS)?;
         self.town.hush();
         // The last packets of a node take two more parcels and proposals, each with up to 8 delays.
@@ -475,7 +482,10 @@ impl World {
         coverage.tickets = applied.max().unwrap_or(0);
         // Stop the processes before the check, because they write to the history.
         drop(sim);
-        let mut violations = observer.violations;
+        let (task_moves, mut violations) =
+            machines[0].single_task.as_ref().map(SingleTask::finish).unwrap_or_default();
+        coverage.task_moves = task_moves;
+        violations.extend(observer.violations);
         violations.extend(checks::check(&history.events(), skew_ms));
         coverage.states_compared = observer.states_compared;
         coverage.fences_checked = observer.fences_checked;

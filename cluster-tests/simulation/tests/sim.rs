@@ -120,6 +120,13 @@ fn assert_promises_hold(reports: &[Report]) {
 }
 
 #[test]
+fn single_task_and_leader_are_alone_through_partitions() {
+    let report = run(1_000_002, &["--only", "isolate-leader"]);
+    assert!(report.coverage.task_moves > 0, "the task never moved");
+    assert_promises_hold(&[report]);
+}
+
+#[test]
 fn promises_hold_whatever_happens() {
     // Eight seeds have each size of a cluster, and each setting of parcels.
     let mut reports = run_all(first_seeds(8, *SEEDS.end()), &[]);

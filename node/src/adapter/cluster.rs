@@ -177,6 +177,36 @@ impl Cluster {
         Adapter::new(self.clone(), name, DeliveryMode::Direct, None, inbound, unhandled)
     }
 
+    /// An adapter that acts as if it had been [retired](Self::retire).
+    pub(crate) fn retired_adapter(
+        self: &Arc<Self>,
+        name: Namespace,
+        mode: DeliveryMode,
+        recovery: Option<(RecoveryConfig, WindowLimit)>,
+    ) -> Arc<Adapter> {
+        let (inbound, unhandled) = (mpsc::channel(1).0, UnhandledBatches::default());
+        let adapter = Adapter::new(self.clone(), name, mode, recovery, inbound, unhandled);
+        adapter.is_retired.store(true, Ordering::Release);
+        adapter
+    }
+
+    /// Like [`adapter_with_window`](Self::adapter_with_window), but replaces an adapter with another
+    /// delivery. That one must have no sockets.
+    pub(crate) fn adapter_with_exactly(
+        self: &Arc<Self>,
+        name: &Namespace,
+        mode: DeliveryMode,
+        recovery: Option<(RecoveryConfig, WindowLimit)>,
+    ) -> Arc<Adapter> {
+        let old = self.find_adapter(name).filter(|old| !old.has_delivery(mode, recovery));
+        let Some(old) = old else { return self.adapter_with_window(name, mode, recovery) };
+        self.retire(&old);
+        let adapter = self.adapter_with_exactly(name, mode, recovery);
+        old.local.watchers().into_iter().for_each(|watcher| adapter.local.watch(watcher));
+        adapter.projections.store(old.projections.load_full());
+        adapter
+    }
+
     pub(super) fn find_adapter(&self, name: &Namespace) -> Option<Arc<Adapter>> {
         self.adapters.read().expect("nothing panics while it holds the adapters").get(name).cloned()
     }

@@ -121,8 +121,8 @@ pub(super) fn merge_with(
     for file in &files {
         figment = figment.merge(Toml::string(file.text()));
     }
-    // Beside other files, an empty one is a place for later additions.
-    if files.iter().all(|file| file.warning().is_some()) {
+    // Beside other files or the presets of `dev`, an empty one is a place for later additions.
+    if presets.is_empty() && files.iter().all(|file| file.warning().is_some()) {
         warnings.extend(files.iter().filter_map(SettingsFile::warning));
     }
     let mut places = Places::new(files);

@@ -46,7 +46,7 @@ error_kinds! {
     Reserved: "reserved event name",
     /// The arguments, or the value for a session, cannot be written as JSON.
     Encode: "arguments cannot be encoded",
-    /// The session filter is not an object of strings, numbers, booleans and `null`.
+    /// The session filter is empty, or is not an object of strings, numbers, booleans and `null`.
     Filter: "invalid session filter",
     /// The session would be longer than `session.max_bytes`.
     SessionTooLarge: "the session would exceed session.max_bytes",
@@ -68,11 +68,29 @@ error_kinds! {
     BadTarget: "members takes only rooms, and the setting presence.rooms must have them",
     /// The call needs a higher feature level, which the cluster gets when all nodes are upgraded.
     Upgrading: "the call needs a newer version on all nodes",
+    /// The settings or the arguments do not allow this token or revocation.
+    Token: "the token cannot be signed or revoked",
 }
 
 impl ErrorKind {
     /// Whether the change will certainly never take effect.
     pub fn is_final(self) -> bool {
         self != Self::Timeout
+    }
+
+    /// Whether a retry of the call may succeed.
+    pub fn is_temporary(self) -> bool {
+        matches!(
+            self,
+            Self::NoQuorum
+                | Self::Timeout
+                | Self::Draining
+                | Self::QueueFull
+                | Self::SessionsFull
+                | Self::SessionConflict
+                | Self::SessionContended
+                | Self::TooManySessionWrites
+                | Self::Upgrading
+        )
     }
 }

@@ -266,7 +266,7 @@ declare_counters! {
     }
     /// Packets sent to clients that came back, because they had missed them.
     "flotilla_replayed_packets_total" { from vec![("", RECOVERIES.replayed.total())] }
-    /// Sockets whose `socket.data` was not kept because it was longer than 16 KiB.
+    /// Sockets whose `socket.data` was not kept because it was longer than 1 MiB.
     "flotilla_socket_data_left_out_total" { from vec![("", RECOVERIES.data_left_out.total())] }
 }
 

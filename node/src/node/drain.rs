@@ -141,6 +141,7 @@ impl Node {
         server: Option<ApplicationServer>,
     ) {
         let raft = &self.backbone.raft;
+        self.io.stop_single_tasks().await;
         raft.announce_drain().await;
         self.backbone.cluster.ends.stop_pacing();
         if let Some(gateway) = &self.gateway {

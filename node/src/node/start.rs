@@ -38,8 +38,10 @@ impl Node {
         register: impl FnOnce(&Io) -> Result<(), E>,
     ) -> Result<Self, E> {
         let (starting, listeners) = Starting::begin(has_client_port, full).await?;
-        let registered = register(&starting.io);
-        let node = starting.into_node(registered.is_ok(), has_client_port);
+        let (node, registered) = starting.io.clone().register(|| {
+            let registered = register(&starting.io);
+            (starting.into_node(registered.is_ok(), has_client_port), registered)
+        });
         // The ports are bound, so a client that finds the address can connect already.
         if let Err(error) = registered.and_then(|()| Ok(node.publish_addresses()?)) {
             node.abort_start().await;

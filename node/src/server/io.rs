@@ -16,7 +16,9 @@ impl Io {
     #[doc(hidden)]
     pub fn new(cluster: Arc<Cluster>, settings: Settings) -> Self {
         let questions = cluster.questions();
-        let io = Self::without_tasks(cluster, settings);
+        let copy_queue = Arc::default();
+        let io = Self::without_tasks(cluster, settings, Arc::downgrade(&copy_queue));
+        io.cluster().spawn(io.clone().copy_data(copy_queue));
         if let Some(questions) = questions {
             io.cluster().spawn(server_side::answer_questions(io.clone(), questions));
         }
@@ -48,12 +50,10 @@ impl Io {
             || !self.middleware().is_empty()
     }
 
-    /// Whether this node leads the cluster, as far as it knows. Use this for work that one node
-    /// should do for all, such as an emit on a timer.
-    ///
-    /// While the leader changes, no node or two nodes may return true for a moment.
+    /// Whether this node leads the cluster. This is false before another node can lead, so for a
+    /// moment no node may lead. For work that one node does for all, use
+    /// [`run_on_one_node`](Self::run_on_one_node).
     pub fn is_leader(&self) -> bool {
-        let raft = self.cluster().raft();
-        raft.leader() == Some(raft.node_id())
+        self.cluster().raft().is_only_leader()
     }
 }

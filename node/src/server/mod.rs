@@ -47,7 +47,7 @@
 //! 5. `handlers/`: turns a function into a handler, runs it, and sends its ack
 //! 6. `socket/`: the methods of a socket
 //! 7. `namespace/`: creates namespaces, and defines their methods
-//! 8. `io.rs`: starts the server
+//! 8. `io.rs`: starts the server. `single_task.rs` runs a task on one node
 //! 9. `connection/`: turns the packets of a client into calls of its handlers
 
 /// Compiles the examples on these pages as documentation tests.
@@ -67,12 +67,14 @@ mod io;
 mod namespace;
 mod objects;
 mod session;
+mod single_task;
 mod socket;
 
 pub use base::connect_error::ConnectError;
 pub(crate) use base::error;
 pub use base::event_values::{Args, EventError, ExtractError, Reason};
 pub use base::gone_socket::GoneSocket;
+pub(crate) use base::handler_calls::withhold_ack;
 pub use base::handshake_details::HandshakeDetails;
 pub use base::listeners::ListenerId;
 pub(crate) use base::parent_rule::NoWorker;
@@ -96,6 +98,7 @@ pub(crate) use broadcast::socket_details::{Details, DetailsReader};
 pub use broadcast::socket_details::{FetchedSockets, SocketDetails};
 pub(crate) use connection::event_failure::{EventFailure, RetryWindow};
 pub use handlers::ack::Ack;
+pub(crate) use handlers::disclosure::{Disclosure, INTERNAL_ERROR};
 pub use handlers::extract::{Auth, Data, EventName, FromContext, Transport};
 pub use handlers::handler::{Handler, HandlerArgs, HandlerFn};
 pub use handlers::handler_result::HandlerResult;

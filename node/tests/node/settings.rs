@@ -93,7 +93,8 @@ fn sample_settings_files_are_valid() {
         // The client directory exists only after `make run`.
         let client_dir = "socketio.client_dir=.";
         let arguments = ["--check-config", "--config", &path, "--set", client_dir];
-        let output = flotilla(&arguments, &[]);
+        let secret = [("FLOTILLA_CLUSTER__SECRET", "qTd1xVb7cKm4Zr9LwYf2Hs6NpGu8Ja3E")];
+        let output = flotilla(&arguments, &secret);
         assert_eq!(output.status.code(), Some(0), "{output:?}");
     }
 }

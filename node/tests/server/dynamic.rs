@@ -9,7 +9,7 @@ use flotilla::server::{Ack, ConnectError, Data, Io, NamespaceHandle, ParentNames
 use serde_json::{Value, json};
 
 use crate::common::client::Client;
-use crate::common::{TestNode, spawn, start, start_with, until};
+use crate::common::{TestNode, spawn, start, start_three, start_with, until};
 
 type Names = Arc<Mutex<Vec<String>>>;
 
@@ -98,14 +98,15 @@ async fn predicates_get_name_and_auth_and_the_first_match_wins() {
         ("/a1", r#"{"key":"right"}"#, "first"),
         ("/a2", r#"{"key":"wrong"}"#, "second"),
         ("/ab", "", "second"),
-        // The namespace already exists, so no predicate runs.
-        ("/a1", "", "first"),
+        ("/a1", r#"{"key":"right"}"#, "first"),
     ] {
         let mut client = node.open().await;
         client.connect(name, auth).await;
         client.expect(&format!(r#"2{name},["parent","{parent}"]"#)).await;
     }
     refused(&node, "/b", r#"{"key":"right"}"#).await;
+    // The predicate decides for each client, and a later parent cannot admit one to its child.
+    refused(&node, "/a1", r#"{"key":"wrong"}"#).await;
 }
 
 #[tokio::test]
@@ -427,4 +428,55 @@ async fn kept_operator_and_socket_reach_the_namespace_that_was_created_again() {
     let id = question.strip_prefix("2/d,").unwrap().strip_suffix(r#"["ask"]"#).unwrap();
     second.send(&format!("3/d,{id}[7]")).await;
     assert_eq!(asked.answer::<u8>().await.unwrap(), 7);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn emit_opens_no_namespace_and_a_parent_reaches_only_its_children_on_all_nodes() {
+    let parents = Mutex::new(Vec::new());
+    let nodes = start_three(|io: &Io| {
+        let tenants = io.of_when(async |name: String, _| name.starts_with("/tenant-"));
+        tenants.with(async |socket: Socket| match socket.auth::<Value>().unwrap() {
+            Value::Null => Err(ConnectError::new("no key")),
+            _ => Ok(()),
+        });
+        let others = io.of_when(async |name: String, _| name == "/other");
+        parents.lock().unwrap().push([tenants, others, io.of_pattern("^/").unwrap()]);
+    })
+    .await;
+    let [sender, owner, _] = &nodes;
+    let names = ["/tenant-7", "/other", "/any"];
+    let mut clients = Vec::new();
+    for name in names {
+        let mut client = owner.open().await;
+        client.connect(name, "{}").await;
+        clients.push(client);
+        let known = async || sender.io().of(name).all_sockets().pop();
+        until("the socket", known).await;
+    }
+    let parents = parents.into_inner().unwrap().remove(0);
+    for (parent, name) in parents.iter().zip(names) {
+        parent.emit("from the parent of", name).await.unwrap();
+    }
+    for (client, name) in clients.iter_mut().zip(names) {
+        sender.io().of(name).emit("own", ()).await.unwrap();
+        client.expect(&format!(r#"2{name},["from the parent of","{name}"]"#)).await;
+        client.expect(&format!(r#"2{name},["own"]"#)).await;
+    }
+    assert!(sender.io().namespaces().is_empty());
+    let mut stranger = sender.open().await;
+    stranger.ask("/tenant-7", "").await;
+    stranger.expect(r#"4/tenant-7,{"message":"no key"}"#).await;
+}
+
+#[tokio::test]
+async fn after_the_start_only_a_handler_declares_a_namespace() {
+    let node = start(|_io| {}).await;
+    let late = node.io().of("/late");
+    late.emit("nobody", ()).await.unwrap();
+    refused(&node, "/late", "").await;
+    late.on("ping", async |ack: Ack| ack.send(()));
+    let mut client = in_namespace(&node, "/late").await;
+    late.emit("news", ()).await.unwrap();
+    client.expect(r#"2/late,["news"]"#).await;
+    assert_eq!((late.event_names(), late.sockets().len()), (vec!["ping".to_owned()], 1));
 }

@@ -2,19 +2,20 @@
 
 use std::time::Duration;
 
-use flotilla::adapter::RecoveryConfig;
+use flotilla::adapter::{DeliveryMode, RecoveryConfig};
 use flotilla::metrics::RECOVERIES;
 use flotilla::server::{Ack, Data, EventName, Io, Socket};
+use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 
 use crate::common::client::{Client, Packet};
-use crate::common::{TestNode, start, start_three, until};
+use crate::common::{Notes, TestNode, gauge, note, noted, roaming, start, start_three, until};
 
 struct Note(&'static str);
 
 fn application(io: &Io) {
-    let asked = RecoveryConfig { skip_middlewares: false, ..RecoveryConfig::default() };
-    for (name, recovery) in [("/kept", RecoveryConfig::default()), ("/asked", asked)] {
+    let skipped = RecoveryConfig { skip_middlewares: true, ..RecoveryConfig::default() };
+    for (name, recovery) in [("/kept", skipped), ("/asked", RecoveryConfig::default())] {
         let namespace = io.of_recoverable(name, recovery);
         namespace
             .with(async |socket: Socket| {
@@ -126,7 +127,7 @@ async fn away(node: &TestNode, namespace: &str, id: &str) {
 }
 
 #[tokio::test]
-async fn middleware_is_skipped_for_recovered_sockets_unless_configured() {
+async fn middleware_runs_for_recovered_sockets_unless_it_is_skipped() {
     let node = start(application).await;
     for (namespace, note, rooms) in [("/kept", "skipped", 2), ("/asked", "asked", 2)] {
         let mut client = node.open().await;
@@ -327,20 +328,80 @@ async fn socket_data_are_restored_when_a_half_open_connection_is_replaced() {
 }
 
 #[tokio::test]
-async fn socket_data_that_are_too_large_are_not_kept_but_counted() {
+async fn socket_returns_with_large_data_or_is_new() {
     let node = start(application).await;
-    let mut client = node.open().await;
+    for (keys, fits) in [(&["a"][..], true), (&["a", "b"], false)] {
+        let mut client = node.open().await;
+        let (kept, _, _) = join(&mut client, "/kept", "").await;
+        let text = "x".repeat(600 << 10);
+        for key in keys {
+            call(&mut client, "/kept", &json!(["note", key, text]).to_string()).await;
+        }
+        let before = RECOVERIES.data_left_out.total();
+        drop(client);
+        away(&node, "/kept", &kept.id).await;
+        assert_eq!(RECOVERIES.data_left_out.total(), before + u64::from(!fits));
+        let mut client = node.open().await;
+        let (back, _, _) = join(&mut client, "/kept", &kept.auth()).await;
+        assert_eq!(back.id == kept.id, fits);
+        assert!(
+            data(&mut client, "/kept").await == if fits { json!({"a": text}) } else { json!({}) }
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn socket_data_outlives_its_node() {
+    let [first, _second, third] = start_three(application).await;
+    gauge(&first, r#"members{role="voter"}"#, 3).await;
+    let mut client = third.open().await;
     let (kept, _, _) = join(&mut client, "/kept", "").await;
-    let text = "x".repeat(16 << 10);
-    call(&mut client, "/kept", &json!(["note", "a", text]).to_string()).await;
-    let before = RECOVERIES.data_left_out.total();
-    drop(client);
-    away(&node, "/kept", &kept.id).await;
-    assert_eq!(RECOVERIES.data_left_out.total(), before + 1);
-    let mut client = node.open().await;
+    call(&mut client, "/kept", r#"["note","muted",true]"#).await;
+    let (admin, none) =
+        (first.node.addresses().admin, "\nflotilla_table_usage_ratio{table=\"data_copies\"} 0\n");
+    until("the copy", async || {
+        let metrics =
+            roaming::receive(roaming::send(admin, "GET /metrics HTTP/1.1\r\n", b"").await);
+        let metrics = metrics.await.body;
+        (metrics.contains("data_copies") && !metrics.contains(none)).then_some(())
+    })
+    .await;
+    assert!(third.node.drain().now_or_never().is_none(), "a dropped drain is a crash");
+
+    let mut client = first.open().await;
     let (back, _, _) = join(&mut client, "/kept", &kept.auth()).await;
     assert_eq!(back.id, kept.id);
-    assert_eq!(data(&mut client, "/kept").await, json!({}));
+    assert_eq!(data(&mut client, "/kept").await, json!({"muted": true}));
+}
+
+#[tokio::test]
+async fn recovery_in_code_takes_effect_after_the_namespace_was_declared() {
+    let rooms = Notes::default();
+    let node = start(|io: &Io| {
+        let (early, rooms) = (io.of("/kept"), rooms.clone());
+        early.on_room_event(move |event| note(&rooms, format!("{event:?}")));
+        application(io);
+        early.on("early", async |ack: Ack| ack.send(()));
+    })
+    .await;
+    let mut client = node.open().await;
+    let (kept, _, _) = join(&mut client, "/kept", "").await;
+    drop(client);
+    away(&node, "/kept", &kept.id).await;
+    let mut client = node.open().await;
+    assert_eq!(join(&mut client, "/kept", &kept.auth()).await.0.id, kept.id);
+    call(&mut client, "/kept", r#"["early"]"#).await;
+    noted(&rooms, 1).await;
+}
+
+#[tokio::test]
+#[should_panic(expected = "two different calls of of_mode or of_recoverable")]
+async fn contradicting_declarations_fail_the_start() {
+    start(|io: &Io| {
+        application(io);
+        io.of_mode("/kept", DeliveryMode::Direct);
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -162,15 +162,11 @@ async fn emits_take_values_and_references() {
     }
 }
 
-/// Applications match errors like this. They would no longer compile if there were a new variant.
 fn may_succeed_later(error: SessionError) -> bool {
-    match error {
-        SessionError::Propose(_) | SessionError::Contended | SessionError::Conflict { .. } => true,
-        SessionError::TooDeep
-        | SessionError::TooLarge { .. }
-        | SessionError::Over
-        | SessionError::OfConnection => false,
-    }
+    matches!(
+        error,
+        SessionError::Propose(_) | SessionError::Contended | SessionError::Conflict { .. }
+    )
 }
 
 #[tokio::test]

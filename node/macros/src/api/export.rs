@@ -80,7 +80,11 @@ impl Export {
         let wait = is_async.then(|| quote! { .await });
         let returned = quote! { <#of>::#item(#receiver #(#arguments),*)#wait };
         let answer = if *returns_result {
-            quote! { ::flotilla::apps::api::api_macro::result(#returned) }
+            quote! {
+                ::flotilla::apps::api::api_macro::result(#returned.map_err(|error| {
+                    (&&::flotilla::apps::api::api_macro::Returned(&error)).api_error()
+                }))
+            }
         } else {
             quote! { (&::flotilla::apps::api::api_macro::Returned(&#returned)).answer() }
         };
@@ -91,7 +95,8 @@ impl Export {
                     reason = "which of them applies is told by the types of the function"
                 )]
                 use ::flotilla::apps::api::api_macro::{
-                    AnswerResult as _, AnswerValue as _, TakeInjected as _, TakeSent as _,
+                    AnswerResult as _, AnswerValue as _, FromAnyError as _, FromBorrowedText as _,
+                    TakeInjected as _, TakeSent as _,
                 };
                 #keep
                 ::flotilla::apps::api::api_macro::function(

@@ -33,7 +33,7 @@ struct Packets {
 
 struct HeldAck {
     recipient: Arc<Recipient>,
-    packet: Arc<Encoded>,
+    packet: Option<Arc<Encoded>>,
     guard: Guard,
 }
 
@@ -80,7 +80,7 @@ impl PendingPackets {
         &self,
         local: &Local,
         recipient: &Arc<Recipient>,
-        packet: Arc<Encoded>,
+        packet: Option<Arc<Encoded>>,
         guard: impl Any + Send,
     ) -> bool {
         if self.count.load(Ordering::Acquire) > 0 {
@@ -92,7 +92,9 @@ impl PendingPackets {
                 return !std::mem::replace(&mut packets.has_timeout_task, true);
             }
         }
-        recipient.outbox.push_own(packet);
+        if let Some(packet) = packet {
+            recipient.outbox.push_own(packet);
+        }
         false
     }
 
@@ -128,7 +130,9 @@ impl PendingPackets {
 /// Call this under the lock and before `count` is lowered, so that no later ack overtakes these.
 fn queue_acks(acks: Vec<HeldAck>) -> Vec<Guard> {
     let queue = |ack: HeldAck| {
-        ack.recipient.outbox.push_own(ack.packet);
+        if let Some(packet) = ack.packet {
+            ack.recipient.outbox.push_own(packet);
+        }
         ack.guard
     };
     acks.into_iter().map(queue).collect()
@@ -172,7 +176,7 @@ mod tests {
         }
 
         fn ack(&self, recipient: &Arc<Recipient>) -> bool {
-            self.pending.push_ack(&self.local, recipient, Encoded::engine_text("43"), ())
+            self.pending.push_ack(&self.local, recipient, Some(Encoded::engine_text("43")), ())
         }
     }
 
@@ -268,7 +272,7 @@ mod tests {
         let socket = node.connect(&[]);
         let packet = node.begin(&[]);
         let guard = EmitOnDrop(node.clone());
-        node.pending.push_ack(&node.local, &socket, Encoded::engine_text("43"), guard);
+        node.pending.push_ack(&node.local, &socket, Some(Encoded::engine_text("43")), guard);
         node.end(packet);
         assert_eq!(node.pending.count.load(Ordering::Acquire), 1);
     }

@@ -236,6 +236,10 @@ impl Local {
         }
     }
 
+    pub(super) fn watchers(&self) -> Vec<Arc<dyn RoomWatcher>> {
+        lock(&self.shards[0]).watchers.clone()
+    }
+
     pub(super) fn session_keys(&self) -> &SessionKeys {
         &self.keys
     }

@@ -327,10 +327,11 @@ impl Adapter {
 
     /// Sends the ack of a handler, after the packets for the same socket that this node emitted
     /// before. `acks/ack_order.rs` limits this wait. `guard` is dropped once the ack is queued.
+    /// Without a `packet`, that drop sends it.
     pub(crate) fn push_ack(
         self: &Arc<Self>,
         recipient: &Arc<Recipient>,
-        packet: Arc<Encoded>,
+        packet: Option<Arc<Encoded>>,
         guard: impl Any + Send,
     ) {
         if self.pending_packets.push_ack(&self.local, recipient, packet, guard) {

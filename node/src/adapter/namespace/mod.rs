@@ -79,6 +79,8 @@ pub struct Adapter {
     connecting: Mutex<ConnectingMap>,
     pub(super) recovery: Option<Recovery>,
     next_ack_id: AtomicU64,
+    /// See `SocketUp::parent`.
+    parent_key: AtomicU64,
     pub(super) pending_packets: PendingPackets,
     matching_joins: Arc<MatchingJoins>,
     /// How many sockets have listeners for outgoing events. Usually 0.
@@ -120,6 +122,7 @@ impl Adapter {
             connecting: Mutex::default(),
             recovery: recovery.map(|(config, limit)| Recovery::new(config, limit)),
             next_ack_id: AtomicU64::new(0),
+            parent_key: AtomicU64::new(0),
             pending_packets: PendingPackets::default(),
             matching_joins: Arc::default(),
             sockets_with_listeners: AtomicUsize::new(0),
@@ -154,6 +157,19 @@ impl Adapter {
     /// The settings of the namespace's recovery, if it has one.
     pub fn recovery(&self) -> Option<&RecoveryConfig> {
         self.recovery.as_ref().map(|recovery| &recovery.config)
+    }
+
+    pub(crate) fn has_delivery(
+        &self,
+        mode: DeliveryMode,
+        recovery: Option<(RecoveryConfig, WindowLimit)>,
+    ) -> bool {
+        self.mode == mode && self.recovery.as_ref().map(|it| (it.config, it.limit)) == recovery
+    }
+
+    /// Call this before the first socket.
+    pub(crate) fn set_parent_key(&self, key: u64) {
+        self.parent_key.store(key, Ordering::Relaxed);
     }
 
     /// `None` without recovery.

@@ -36,6 +36,7 @@
 //! Ends sockets, because their client has left or the application disconnects them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytestring::ByteString;
@@ -67,8 +68,8 @@ use crate::raft::{Receipt, Waiter};
 use crate::socketio::Payload;
 use crate::socketio::codec::Kind;
 use crate::state::{
-    CallKey, Change, CloseMotive, Login, NO_CLAIM, Outcome, RoomAction, Rooms, SessionId,
-    SessionValue, SocketId, SocketUp, State, Target,
+    CallKey, Change, CloseMotive, FeatureLevel, Login, NO_CLAIM, Outcome, RoomAction, Rooms,
+    SessionId, SessionValue, SocketId, SocketUp, State, Target,
 };
 
 /// The session of a new socket.
@@ -150,7 +151,9 @@ impl Adapter {
         binding: Option<PidBinding>,
     ) -> Change {
         let recovery = self.recovery_of(&socket.recipient);
+        let has_parents = self.cluster.raft.feature_level() >= FeatureLevel::ELEVENTH;
         let up = Box::new(SocketUp {
+            parent: if has_parents { self.parent_key.load(Ordering::Relaxed) } else { 0 },
             socket: socket.recipient.id,
             pid: stored_pid(socket.pid, binding),
             namespace: self.name.clone(),

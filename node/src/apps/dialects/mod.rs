@@ -3,4 +3,5 @@
 pub mod api;
 mod by_type;
 pub mod controllers;
+mod hidden_cause;
 pub mod routes;

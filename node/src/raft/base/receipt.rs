@@ -23,13 +23,13 @@ use crate::state::Outcome;
 /// Why a change was not applied, or may not have been. The log has the exact cause: for a
 /// proposal in flight as a warning, and otherwise at level `debug`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ProposeError {
     /// The change will never be applied. The causes:
     ///
     /// - No leader accepted it within `raft.propose_timeout`.
     /// - This node has no lease: it is starting, is fenced, or was declared dead.
     /// - The caller withdrew it.
-    /// - It needs a higher feature level than the cluster has. The node logs this as an error.
     #[error("no quorum")]
     NoQuorum,
     /// The outcome is unknown: the change is applied once or never. The node still proposes it,
@@ -39,11 +39,8 @@ pub enum ProposeError {
     /// The change will never be applied: the node is stopping.
     #[error("draining")]
     Draining,
-    /// The change will never be applied. The causes:
-    ///
-    /// - The queue has reached `raft.max_queued_changes` or `raft.max_queued_bytes`.
-    /// - The change alone exceeds 16 MiB or `raft.max_queued_bytes`, so a retry fails too. The
-    ///   node logs a warning for the first such change.
+    /// The change will never be applied: the queue has reached `raft.max_queued_changes` or
+    /// `raft.max_queued_bytes`.
     #[error("overloaded")]
     Overloaded,
 }
@@ -64,13 +61,17 @@ impl ProposeError {
         }
     }
 
-    /// The variant that tells a caller the right thing to do. Each limit is `Overloaded`.
-    pub(crate) fn of_kind(kind: ErrorKind) -> Self {
-        match kind {
-            ErrorKind::NoQuorum | ErrorKind::Gone | ErrorKind::Upgrading => Self::NoQuorum,
-            ErrorKind::Timeout | ErrorKind::Panicked => Self::Timeout,
-            ErrorKind::Draining => Self::Draining,
-            _ => Self::Overloaded,
+    pub(crate) fn of_kind(kind: ErrorKind) -> Option<Self> {
+        let all = [Self::NoQuorum, Self::Timeout, Self::Draining, Self::Overloaded];
+        all.into_iter().find(|error| error.kind() == kind)
+    }
+
+    pub(crate) fn kind(self) -> ErrorKind {
+        match self {
+            Self::NoQuorum => ErrorKind::NoQuorum,
+            Self::Timeout => ErrorKind::Timeout,
+            Self::Draining => ErrorKind::Draining,
+            Self::Overloaded => ErrorKind::QueueFull,
         }
     }
 }
@@ -120,6 +121,10 @@ impl Receipt {
     /// Whether there is no answer yet.
     pub fn is_pending(&self) -> bool {
         matches!(&self.0, ReceiptState::Pending(slot) if !matches!(*slot.lock(), SlotState::Answered(_)))
+    }
+
+    pub(crate) fn needs_no_consensus(&self) -> bool {
+        matches!(self.0, ReceiptState::DoneYielding | ReceiptState::Answered(Ok(Outcome::Applied)))
     }
 
     /// Whether the answer is there, and is an error.

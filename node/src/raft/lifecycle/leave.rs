@@ -138,6 +138,7 @@ impl Raft {
     pub(in crate::raft) async fn hand_over(&self, target: NodeId) {
         let _pause = CampaignPause::begin(&self.shared.consensus);
         let mut known_leader = self.shared.known_leader.clone();
+        self.shared.note_handover();
         if let Err(error) = self.shared.consensus.trigger().transfer_leader(target).await {
             warn!(%error, "could not begin to hand over leadership");
             return;

@@ -1,8 +1,9 @@
 //! Runs consensus on this node: `start` builds it, `service` and `heartbeats` answer other nodes,
 //! and `leave` drains it.
 //!
-//! `stats` reports on a running node. `inspect` and `recover` work on the data of a stopped one.
+//! `alone` lets one node act for the cluster. `stats` reports on a running node. `inspect` and `recover` work on the data of a stopped one.
 
+mod alone;
 mod append_pipeline;
 pub(super) mod heartbeats;
 pub(super) mod inspect;

@@ -105,6 +105,8 @@ pub(crate) struct RaftShared {
     pub(crate) old_members_logged: Once,
     /// The last term whose leader has told this node that it hands over.
     pub(crate) resigned_term: AtomicU64,
+    /// The last term in which this node has begun to hand over.
+    pub(crate) handed_over_term: AtomicU64,
 }
 
 impl fmt::Debug for RaftShared {
@@ -142,6 +144,11 @@ impl RaftShared {
     pub(crate) fn has_resigned(&self, leader: &KnownLeader) -> bool {
         leader.term == self.resigned_term.load(Ordering::Relaxed)
             || leader.id().is_some_and(|node| self.is_stopping(node))
+    }
+
+    /// Call this before a transfer. The successor does not wait for this leader's lease.
+    pub(crate) fn note_handover(&self) {
+        self.handed_over_term.store(self.known_leader.borrow().term, Ordering::Release);
     }
 
     /// A new client that sends proposals to the leader.

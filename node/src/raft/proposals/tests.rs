@@ -643,6 +643,7 @@ async fn fence_refuses_deferred_changes() {
 
 fn socket_up(socket: SocketId) -> Change {
     Change::SocketUp(Box::new(SocketUp {
+        parent: 0,
         socket,
         pid: Pid::random(),
         namespace: "/".into(),

@@ -196,6 +196,7 @@ pub(super) async fn eventually(what: &str, holds: impl Fn() -> bool) {
 
 pub(super) fn socket_up(socket: SocketId) -> Change {
     Change::SocketUp(Box::new(SocketUp {
+        parent: 0,
         socket,
         pid: Pid::random(),
         namespace: ByteString::from_static("/"),

@@ -29,6 +29,7 @@ fn entry(index: u64, change: Change) -> Entry {
 
 fn socket_up(socket: SocketId) -> Change {
     Change::SocketUp(Box::new(SocketUp {
+        parent: 0,
         socket,
         pid: Pid::random(),
         namespace: "/".into(),

@@ -25,6 +25,8 @@ pub(in crate::server) enum Cause {
     SessionTooLarge { bytes: usize, max_bytes: usize },
     #[error("the session has changed: revision {read} was read, {found} stands there")]
     SessionConflict { read: u64, found: u64 },
+    #[error("{}: {}", ErrorKind::Token, .0)]
+    Token(String),
 }
 
 impl Error {
@@ -36,10 +38,20 @@ impl Error {
             Cause::Filter(_) => ErrorKind::Filter,
             Cause::SessionTooLarge { .. } => ErrorKind::SessionTooLarge,
             Cause::SessionConflict { .. } => ErrorKind::SessionConflict,
+            Cause::Token(_) => ErrorKind::Token,
         }
     }
 
-    pub(in crate::server) fn encode(error: serde_json::Error) -> Self {
+    pub(crate) fn token(problem: String) -> Self {
+        Self(Cause::Token(problem))
+    }
+
+    /// The log of a call that nobody awaits has no other hint at its place.
+    pub(in crate::server) fn encode_event(event: &str, error: serde_json::Error) -> Self {
+        Self::encode(serde::ser::Error::custom(format_args!("event {event:?}: {error}")))
+    }
+
+    pub(crate) fn encode(error: serde_json::Error) -> Self {
         Self(Cause::Encode(error))
     }
 

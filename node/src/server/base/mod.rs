@@ -5,6 +5,7 @@ pub(super) mod connect_gate;
 pub(crate) mod error;
 pub(super) mod event_values;
 pub(super) mod gone_socket;
+pub(super) mod handler_calls;
 pub(super) mod handshake_details;
 pub(super) mod listeners;
 pub(super) mod parent_rule;

@@ -14,6 +14,7 @@ use crate::socketio::{Payload, from_ack};
 
 /// Why an emit with ack did not get all answers.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum AckError {
     /// The emit failed.
     #[error(transparent)]
@@ -57,7 +58,7 @@ impl AckEmit {
     /// the answers.
     pub async fn committed(self) -> Result<Self, Error> {
         let (receipt, answers) = self.sent?;
-        receipt.await?;
+        Agreed::from(receipt).detailed().await?;
         Ok(Self::new(Ok((Receipt::done(), answers)), self.timeout))
     }
 
@@ -69,7 +70,7 @@ impl AckEmit {
     /// ends, the result is [`AckError::Partial`].
     pub async fn answers(self) -> Result<Vec<Payload>, AckError> {
         let (receipt, collector) = self.sent.map_err(EmitError::of)?;
-        receipt.await.map_err(|kind| EmitError::of(kind.into()))?;
+        Agreed::from(receipt).await?;
         collector.skip_lapsed_peers_within(self.timeout);
         let answers = collector.answers(self.timeout).await;
         if answers.is_complete {

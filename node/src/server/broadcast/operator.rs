@@ -1,6 +1,8 @@
 //! The broadcast operator: selects sockets on all nodes, sends events to them, and moves them
 //! between rooms.
 
+use std::borrow::Cow;
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +20,7 @@ use crate::raft::Receipt;
 use crate::server::base::error::Error;
 use crate::server::base::presence::RoomMember;
 use crate::socketio::{Payload, to_payload};
-use crate::state::{Rooms, SessionFilter, SocketId, SocketView, Target};
+use crate::state::{FilterError, Rooms, SessionFilter, SocketId, SocketView, Target};
 
 /// Names that cannot be used for events (`RESERVED_EVENTS` in Socket.IO). Clients emit events with
 /// these names to their own listeners.
@@ -52,7 +54,11 @@ pub struct Operator {
     flags: EmitFlags,
     pub(super) timeout: Duration,
     /// The error of an invalid session filter. Emits, joins, leaves and disconnects fail with it.
-    invalid: Option<crate::state::FilterError>,
+    invalid: Option<FilterError>,
+    /// Whether only `rooms` of the target count, even if it has none.
+    is_by_rooms: bool,
+    /// Two session filters contradict each other.
+    has_contradiction: bool,
 }
 
 impl Operator {
@@ -63,6 +69,8 @@ impl Operator {
             flags: EmitFlags::default(),
             timeout: DEFAULT_ACK_TIMEOUT,
             invalid: None,
+            is_by_rooms: false,
+            has_contradiction: false,
         }
     }
 
@@ -86,8 +94,10 @@ impl Operator {
         Self { target: Target::by_id(id.into_rooms()), ..Self::new(adapter) }
     }
 
-    /// Selects only sockets that are in at least one of these rooms. Further calls add rooms.
+    /// Selects only sockets that are in at least one of these rooms. Further calls add rooms. An
+    /// empty list selects nobody.
     pub fn to(mut self, rooms: impl IntoRooms) -> Self {
+        self.is_by_rooms = true;
         self.target.include_members();
         self.target.rooms.extend(rooms.into_rooms());
         self
@@ -106,15 +116,39 @@ impl Operator {
 
     /// Selects only sockets whose session has every key of `filter` with an equal value.
     ///
-    /// `filter` is an object of strings, numbers, booleans and `null`. With any other filter, the
-    /// following call fails with [`Filter`](super::receipts::EmitError::Filter). `null` does not
-    /// match a missing key. A second call replaces the filter.
-    pub fn session(self, filter: impl Serialize) -> Self {
+    /// `filter` is an object of strings, numbers, booleans and `null`. With `{}` or any other value,
+    /// the following call fails with [`Filter`](super::receipts::EmitError::Filter). `null` does not
+    /// match a missing key. After a second call, a session must match both filters.
+    pub fn session(mut self, filter: impl Serialize) -> Self {
         let value = serde_json::to_value(filter).unwrap_or_default();
-        match SessionFilter::try_from(value) {
-            Ok(filter) => self.with_filter(Some(filter)),
-            Err(error) => Self { invalid: Some(error), ..self },
+        let filter = match SessionFilter::try_from(value) {
+            Ok(filter) if !filter.pairs().is_empty() => filter,
+            Ok(_) => return Self { invalid: Some(FilterError::Empty), ..self },
+            Err(error) => return Self { invalid: Some(error), ..self },
+        };
+        let combined = match &self.target.filter {
+            Some(earlier) => filter.and(earlier),
+            None => Some(filter),
+        };
+        self.has_contradiction |= combined.is_none();
+        self.with_filter(combined)
+    }
+
+    fn selects_nobody(&self) -> bool {
+        self.has_contradiction || (self.is_by_rooms && self.target.rooms.is_empty())
+    }
+
+    /// A call for nobody still takes its place in the order, and still needs a quorum.
+    fn selection(&self) -> Cow<'_, Target> {
+        if self.selects_nobody() {
+            Cow::Owned(Target::by_id(SocketId::random().into_rooms()))
+        } else {
+            Cow::Borrowed(&self.target)
         }
+    }
+
+    fn take_selection(&mut self) -> Target {
+        if self.selects_nobody() { self.selection().into_owned() } else { take(&mut self.target) }
     }
 
     /// Selects only sockets of this node. An emit is then always [direct](Self::direct).
@@ -174,14 +208,15 @@ impl Operator {
 
     /// Sends an event that is encoded already, for example by
     /// [`Args::into_event`](crate::server::Args::into_event).
-    pub fn emit_payload(self, payload: Payload) -> Agreed {
+    pub fn emit_payload(mut self, payload: Payload) -> Agreed {
         if let Err(error) = check_event(&payload) {
             return Agreed::refused(error);
         }
         if let Some(error) = self.invalid {
             return Agreed::refused(Error::filter(error));
         }
-        self.adapter.current_or_retired().emit(self.target, payload, self.flags).into()
+        let target = self.take_selection();
+        self.adapter.current_or_retired().emit(target, payload, self.flags).into()
     }
 
     /// Sends the event `message`.
@@ -191,22 +226,21 @@ impl Operator {
 
     /// Sends an event, and expects an ack from each recipient.
     pub fn emit_with_ack(self, event: &str, args: impl Serialize) -> AckEmit {
-        let timeout = self.timeout;
-        let sent = self.payload(event, &args).map(|payload| {
-            self.adapter.current_or_create().emit_with_ack(self.target, payload, self.flags)
-        });
-        AckEmit::new(sent, timeout)
+        match self.payload(event, &args) {
+            Ok(payload) => self.emit_payload_with_ack(payload),
+            Err(error) => AckEmit::new(Err(error), self.timeout),
+        }
     }
 
     /// Like [`emit_with_ack`](Self::emit_with_ack), for an event that is encoded already.
-    pub fn emit_payload_with_ack(self, payload: Payload) -> AckEmit {
+    pub fn emit_payload_with_ack(mut self, payload: Payload) -> AckEmit {
+        let target = self.take_selection();
         let checked = match self.invalid {
             Some(error) => Err(Error::filter(error)),
             None => check_event(&payload),
         };
-        let sent = checked.map(|()| {
-            self.adapter.current_or_create().emit_with_ack(self.target, payload, self.flags)
-        });
+        let sent = checked
+            .map(|()| self.adapter.current_or_create().emit_with_ack(target, payload, self.flags));
         AckEmit::new(sent, self.timeout)
     }
 
@@ -215,7 +249,7 @@ impl Operator {
             return Err(Error::filter(error.clone()));
         }
         check_name(event)?;
-        to_payload(Some(event), args).map_err(Error::encode)
+        to_payload(Some(event), args).map_err(|error| Error::encode_event(event, error))
     }
 
     /// Returns the selected sockets, on all nodes.
@@ -246,8 +280,9 @@ impl Operator {
     /// this node's copy of the state, so this call does not wait. A change shows after about 250 ms.
     pub fn members(&self) -> Result<Vec<RoomMember>, Error> {
         let Target { rooms, except, filter } = &self.target;
-        let is_narrowed = !except.is_empty() || filter.is_some() || self.invalid.is_some();
-        if rooms.is_empty() || is_narrowed || self.flags.local {
+        let is_filtered = filter.is_some() || self.invalid.is_some() || self.has_contradiction;
+        let is_narrowed = !except.is_empty() || is_filtered;
+        if (rooms.is_empty() && !self.is_by_rooms) || is_narrowed || self.flags.local {
             return Err(ErrorKind::BadTarget.into());
         }
         Ok(MemberLists::read(self.adapter.cluster(), self.adapter.name(), rooms)?.to_values())
@@ -264,7 +299,7 @@ impl Operator {
         if self.invalid.is_some() {
             return Vec::new();
         }
-        let ids = view.matching(self.adapter.name(), &self.target).into_iter();
+        let ids = view.matching(self.adapter.name(), &self.selection()).into_iter();
         let rows = ids.filter_map(|id| Some((id, view.socket(id)?)));
         rows.filter(|(_, row)| !self.flags.local || row.owner().node == me)
             .map(|(id, row)| read(id, row))
@@ -301,14 +336,14 @@ impl Operator {
         }
         let target = if self.flags.local {
             // A target cannot name a node. So it names each socket of this node.
-            let sockets = self.adapter.current_or_retired().local_sockets(&self.target);
+            let sockets = self.adapter.current_or_retired().local_sockets(&self.selection());
             let ids: Rooms = sockets.iter().map(|id| ByteString::from(id.as_str())).collect();
             if ids.is_empty() {
                 return Receipt::done().into();
             }
             Target::by_id(ids)
         } else {
-            self.target.clone()
+            self.selection().into_owned()
         };
         propose(target).into()
     }

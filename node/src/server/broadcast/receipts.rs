@@ -9,13 +9,15 @@ use std::task::{Context, Poll};
 use crate::errors::ErrorKind;
 use crate::raft::{ChangeResult, ProposeError, Receipt};
 use crate::server::base::error::{Cause, Error};
+use crate::server::base::handler_calls::{self, HandlerCalls};
 use crate::state::Outcome;
 
 /// Why an emit, a join or a similar call failed.
 ///
 /// After [`Timeout`](Self::Timeout), the cluster may still apply the change. After any other
-/// error, it never does. Where a variant has several causes, [`Agreed::detailed`] tells them apart.
+/// error, it never does.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum EmitError {
     /// There is no majority of voting nodes, or this node cannot reach it.
     /// [`ProposeError::NoQuorum`] lists the causes.
@@ -28,14 +30,13 @@ pub enum EmitError {
     /// This node is shutting down.
     #[error("draining")]
     Draining,
-    /// Too many changes wait on this node (`raft.max_queued_changes`, `raft.max_queued_bytes`), or
-    /// this one is larger than 16 MiB.
+    /// Too many changes wait on this node (`raft.max_queued_changes`, `raft.max_queued_bytes`).
     #[error("overloaded")]
     Overloaded,
     /// The socket has disconnected.
     #[error("socket is gone")]
     Gone,
-    /// The socket would be in more than 4,096 rooms, or a name has more than 4,096 bytes.
+    /// The socket would be in more than 4,096 rooms.
     #[error("too many rooms")]
     TooManyRooms,
     /// The name of the event is reserved, for example `connect` or `disconnect`.
@@ -47,24 +48,35 @@ pub enum EmitError {
     /// The arguments cannot be written as JSON.
     #[error("arguments cannot be encoded")]
     Encode(#[source] serde_json::Error),
-    /// The session filter is not an object of strings, numbers, booleans and `null`.
+    /// The session filter is empty, or is not an object of strings, numbers, booleans and `null`.
     #[error("invalid session filter")]
     Filter(#[source] crate::state::FilterError),
+    /// A cause without a variant of its own, such as [`ErrorKind::ChangeTooLarge`].
+    #[error(transparent)]
+    Other(ErrorKind),
 }
 
 impl EmitError {
     /// Returns the name of the error. The relay application sends it to clients.
     pub fn as_str(&self) -> &'static str {
         match self {
-            Self::NoQuorum => ProposeError::NoQuorum.as_str(),
-            Self::Timeout => ProposeError::Timeout.as_str(),
-            Self::Draining => ProposeError::Draining.as_str(),
             Self::Overloaded => ProposeError::Overloaded.as_str(),
-            Self::Gone => "Gone",
-            Self::TooManyRooms => "TooManyRooms",
-            Self::Reserved => "Reserved",
-            Self::Encode(_) => "Encode",
-            Self::Filter(_) => "Filter",
+            _ => self.kind().as_str(),
+        }
+    }
+
+    pub(in crate::server) fn kind(&self) -> ErrorKind {
+        match self {
+            Self::NoQuorum => ErrorKind::NoQuorum,
+            Self::Timeout => ErrorKind::Timeout,
+            Self::Draining => ErrorKind::Draining,
+            Self::Overloaded => ErrorKind::QueueFull,
+            Self::Gone => ErrorKind::Gone,
+            Self::TooManyRooms => ErrorKind::TooManyRooms,
+            Self::Reserved => ErrorKind::Reserved,
+            Self::Encode(_) => ErrorKind::Encode,
+            Self::Filter(_) => ErrorKind::Filter,
+            Self::Other(kind) => *kind,
         }
     }
 
@@ -73,9 +85,10 @@ impl EmitError {
             Cause::Encode(error) => Self::Encode(error),
             Cause::Filter(error) => Self::Filter(error),
             Cause::Kind(ErrorKind::Gone) => Self::Gone,
-            Cause::Kind(ErrorKind::TooManyRooms | ErrorKind::RoomNameTooLong) => Self::TooManyRooms,
+            Cause::Kind(ErrorKind::TooManyRooms) => Self::TooManyRooms,
             Cause::Kind(ErrorKind::Reserved) => Self::Reserved,
-            _ => ProposeError::of_kind(error.kind()).into(),
+            _ => ProposeError::of_kind(error.kind())
+                .map_or_else(|| Self::Other(error.kind()), Self::from),
         }
     }
 }
@@ -97,8 +110,41 @@ impl From<ProposeError> for EmitError {
 /// Resolves when the cluster has committed the change and this node has applied it. An emitted
 /// packet is then in the queue of each recipient on this node. For a direct emit, resolves at
 /// once.
+///
+/// If you drop this value without awaiting it, the node logs a failure, and the next
+/// [`Ack`](crate::server::Ack) of your handler depends on the outcome.
 #[derive(Debug)]
-pub struct Agreed(AgreedState);
+pub struct Agreed {
+    state: AgreedState,
+    reader: Reader,
+}
+
+/// Who has polled an [`Agreed`].
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Reader {
+    Nobody,
+    /// The application may give up before the outcome.
+    Application,
+    /// The outcome was taken, or is the business of the node's own code.
+    Finished,
+}
+
+impl Drop for Agreed {
+    fn drop(&mut self) {
+        let has_succeeded =
+            matches!(&self.state, AgreedState::Proposed(receipt) if receipt.needs_no_consensus());
+        if self.reader == Reader::Finished || has_succeeded {
+            return;
+        }
+        let finish = (self.reader == Reader::Nobody).then(handler_calls::begin_unawaited);
+        self.on_outcome(move |result| {
+            let failure = result.inspect_err(handler_calls::log_unawaited).err();
+            if let Some(finish) = finish {
+                finish(failure.map(|error| error.kind()));
+            }
+        });
+    }
+}
 
 #[derive(Debug)]
 enum AgreedState {
@@ -109,8 +155,12 @@ enum AgreedState {
 }
 
 impl Agreed {
+    fn new(state: AgreedState) -> Self {
+        Self { state, reader: Reader::Nobody }
+    }
+
     pub(crate) fn refused(error: impl Into<Error>) -> Self {
-        Self(AgreedState::Refused(Some(error.into())))
+        Self::new(AgreedState::Refused(Some(error.into())))
     }
 
     /// Resolves like this value, but a failure has its exact cause.
@@ -123,7 +173,7 @@ impl Agreed {
     /// }
     /// ```
     pub fn detailed(mut self) -> impl Future<Output = Result<(), Error>> + Send + Unpin {
-        poll_fn(move |context| self.poll_detailed(context))
+        poll_fn(move |context| self.poll_for_application(context))
     }
 
     /// Calls `act` with the outcome. This costs less than an `await` in a handler, for which the
@@ -147,8 +197,18 @@ impl Agreed {
     }
 
     /// Like [`then`](Self::then), but a failure has its exact cause.
-    pub fn then_detailed(self, act: impl FnOnce(Result<(), Error>) + Send + 'static) {
-        match self.0 {
+    pub fn then_detailed(mut self, act: impl FnOnce(Result<(), Error>) + Send + 'static) {
+        let mut calls = HandlerCalls::current();
+        self.on_outcome(move |result| calls.follow(|| act(result)));
+    }
+
+    fn take_state(&mut self) -> AgreedState {
+        self.reader = Reader::Finished;
+        std::mem::replace(&mut self.state, AgreedState::Refused(None))
+    }
+
+    fn on_outcome(&mut self, act: impl FnOnce(Result<(), Error>) + Send + 'static) {
+        match self.take_state() {
             AgreedState::Refused(error) => act(Err(error.expect("not used after completion"))),
             AgreedState::Proposed(receipt) => receipt.on_result(|answer| act(result(answer))),
             AgreedState::Several(pending, first_error) => {
@@ -190,9 +250,9 @@ fn act_after_all(calls: Vec<Agreed>, first_error: Option<Error>, act: Act) {
     // calls.
     let pending = calls.len() + 1;
     let combined = Arc::new(Mutex::new(CombinedOutcome { pending, first_error, act: Some(act) }));
-    for agreed in calls {
+    for mut agreed in calls {
         let combined = combined.clone();
-        agreed.then_detailed(move |result| CombinedOutcome::record(&combined, result));
+        agreed.on_outcome(move |result| CombinedOutcome::record(&combined, result));
     }
     CombinedOutcome::record(&combined, Ok(()));
 }
@@ -224,29 +284,32 @@ fn result(answer: ChangeResult) -> Result<(), Error> {
 
 impl From<Receipt> for Agreed {
     fn from(receipt: Receipt) -> Self {
-        Self(AgreedState::Proposed(receipt))
+        Self::new(AgreedState::Proposed(receipt))
     }
 }
 
 /// Resolves when all calls have ended. If any call failed, the result is the first error.
 impl FromIterator<Self> for Agreed {
     fn from_iter<I: IntoIterator<Item = Self>>(several: I) -> Self {
-        Self(AgreedState::Several(several.into_iter().collect(), None))
+        Self::new(AgreedState::Several(several.into_iter().collect(), None))
     }
 }
 
 impl Agreed {
     /// Whether it is known that the cluster has not taken the change.
     pub(crate) fn has_failed(&self) -> bool {
-        matches!(&self.0, AgreedState::Proposed(receipt) if receipt.has_failed())
+        matches!(&self.state, AgreedState::Proposed(receipt) if receipt.has_failed())
     }
 
     /// Like [`then`](Self::then), but the outcome can still be awaited. `act` learns whether the
     /// cluster has committed the change.
-    pub(crate) fn inspect(self, act: impl FnOnce(bool) + Send + 'static) -> Self {
-        let AgreedState::Proposed(receipt) = self.0 else {
-            act(false);
-            return self;
+    pub(crate) fn inspect(mut self, act: impl FnOnce(bool) + Send + 'static) -> Self {
+        let receipt = match self.take_state() {
+            AgreedState::Proposed(receipt) => receipt,
+            state => {
+                act(false);
+                return Self::new(state);
+            }
         };
         let (waiter, inspected) = Receipt::pending();
         receipt.on_result(move |answer| {
@@ -258,7 +321,7 @@ impl Agreed {
 
     /// Whether the outcome is not known yet.
     pub(crate) fn is_pending(&self) -> bool {
-        match &self.0 {
+        match &self.state {
             AgreedState::Refused(_) => false,
             AgreedState::Proposed(receipt) => receipt.is_pending(),
             AgreedState::Several(pending, _) => pending.iter().any(Self::is_pending),
@@ -270,13 +333,23 @@ impl Future for Agreed {
     type Output = Result<(), EmitError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.poll_detailed(context).map_err(EmitError::of)
+        self.poll_for_application(context).map_err(EmitError::of)
     }
 }
 
 impl Agreed {
+    fn poll_for_application(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        let polled = self.poll_detailed(context);
+        match &polled {
+            Poll::Ready(result) => handler_calls::note_awaited(result),
+            Poll::Pending => self.reader = Reader::Application,
+        }
+        polled
+    }
+
     pub(crate) fn poll_detailed(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        match &mut self.0 {
+        self.reader = Reader::Finished;
+        match &mut self.state {
             AgreedState::Refused(error) => {
                 Poll::Ready(Err(error.take().expect("not polled after completion")))
             }

@@ -1,19 +1,16 @@
-//! Decides what a client gets when the node itself cannot carry out one of its events.
-//!
-//! The official client takes any ack for a success, and its `retries` end with it. So a temporary
-//! failure gets no ack, unless the client has asked for error acks with `auth.flotilla = 1`.
+//! Retries the events that the node itself carries out, and tells their clients of a failure.
 
 use std::time::Duration;
 
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::metrics::push_metrics::TEMPORARY_FAILURES;
 use crate::raft::Status;
 use crate::server::handlers::ack::Ack;
+pub(crate) use crate::server::handlers::failure_ack::EventFailure;
 use crate::server::objects::socket_object::Socket;
-use crate::socketio::Payload;
 
 /// How long an event waits for the end of a temporary failure. The manual's `ackTimeout` is longer,
 /// so that a client does not retry an event that still waits.
@@ -21,45 +18,7 @@ pub(super) const MAX_WAIT: Duration = Duration::from_secs(10);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Why the node has not carried out an event.
-pub(crate) struct EventFailure {
-    pub(crate) code: &'static str,
-    pub(crate) message: String,
-    pub(crate) is_temporary: bool,
-}
-
 impl EventFailure {
-    pub(crate) fn permanent(code: &'static str, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), is_temporary: false }
-    }
-
-    pub(crate) fn temporary(code: &'static str, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), is_temporary: true }
-    }
-
-    /// The shape for a client that [wants error acks](Socket::wants_error_acks).
-    pub(crate) fn to_json(&self) -> Value {
-        json!({"error": {"code": self.code, "message": self.message, "retry": self.is_temporary}})
-    }
-
-    /// The ack for this socket, if it gets one. `plain` is the shape for clients that have not
-    /// asked for error acks. It differs between events.
-    pub(crate) fn ack_for(
-        &self,
-        socket: &Socket,
-        plain: impl FnOnce() -> Value,
-    ) -> Option<Payload> {
-        let error = if socket.wants_error_acks() {
-            self.to_json()
-        } else if self.is_temporary {
-            TEMPORARY_FAILURES.no_ack.add(1);
-            return None;
-        } else {
-            plain()
-        };
-        Some(Payload::ack(&error.to_string(), Vec::new()))
-    }
-
     /// Ends a `join`, a `leave` or a token.
     pub(crate) fn send(&self, socket: &Socket, ack: Ack) {
         let plain = || json!({"error": self.code, "message": self.message});

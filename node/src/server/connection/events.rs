@@ -9,6 +9,7 @@ use super::{ConnectionSockets, dispatch, publish, renewal};
 use crate::adapter::Activity;
 use crate::metrics;
 use crate::metrics::push_metrics::TEMPORARY_FAILURES;
+use crate::server::base::handler_calls::HandlerCalls;
 use crate::server::objects::socket_object::Socket;
 use crate::socketio::Payload;
 
@@ -75,7 +76,7 @@ impl ConnectionSockets {
         } else {
             let ack = ack_id.map(|id| (id, Instant::now()));
             self.io.cluster().events.handle_event(socket.reporter().sender, &name, ack);
-            dispatch::event(socket, &name, ack_id, payload);
+            HandlerCalls::default().follow(|| dispatch::event(socket, &name, ack_id, payload));
         }
     }
 

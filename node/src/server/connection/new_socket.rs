@@ -38,14 +38,19 @@ impl ConnectionSockets {
             let max = socketio::Limits::default().max_namespaces;
             return self.refuse_excess(&name, error, &max.to_string());
         }
-        if let Some((namespace, guard)) = self.io.enter_namespace(&name) {
-            return self.connect_to(namespace, guard, auth);
-        }
-        if self.io.parents().is_empty() {
+        let parents = match self.io.enter_namespace(&name) {
+            Some((namespace, guard)) => match namespace.checking_parent() {
+                Some(parent) => Arc::new(vec![parent.clone()]),
+                None => return self.connect_to(namespace, guard, auth),
+            },
+            None => self.io.parents(),
+        };
+        if parents.is_empty() {
             return self.handle_without_parent(&name, auth);
         }
         let handshake = self.shared.handshake.clone();
-        let search = ParentSearch::start(&self.io, name, auth, handshake, self.outbox.clone());
+        let outbox = self.outbox.clone();
+        let search = ParentSearch::start(&self.io, parents, name, auth, handshake, outbox);
         match search.result() {
             Some(parent) => self.handle_parent(search, parent),
             None => self.parent_searches.push(search),
@@ -70,6 +75,10 @@ impl ConnectionSockets {
             }
             Ok(Some(parent)) => {
                 let (namespace, guard) = self.io.enter_child_namespace(&search.name, &parent);
+                if namespace.checking_parent().is_some_and(|own| !Arc::ptr_eq(own, &parent)) {
+                    // Another client has created the namespace meanwhile, through another parent.
+                    return self.find_namespace(search.name, search.auth);
+                }
                 self.connect_to(namespace, guard, search.auth);
             }
             Ok(None) => self.handle_without_parent(&search.name, search.auth),

@@ -149,6 +149,7 @@ impl ConnectionSockets {
     fn accept(&mut self, socket: &Socket) {
         if socket.recovered() {
             socket.propose_middleware_rooms();
+            socket.resume_data_copy();
         }
         self.core.handle_accepted(socket.namespace_name());
         // A client has one session: its next sockets share the session of the recovered one.

@@ -1,11 +1,17 @@
 //! The ack with which a handler answers an event of a client.
 
+use std::sync::{Arc, OnceLock};
+
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
 
+use super::disclosure::INTERNAL_ERROR;
+use super::failure_ack::EventFailure;
 use crate::adapter::Activity;
+use crate::errors::ErrorKind;
 use crate::server::base::event_values::Args;
+use crate::server::base::handler_calls::{self, Unawaited};
 use crate::server::broadcast::receipts::EmitError;
 use crate::server::objects::handler_call::{AckOnce, Occasion};
 use crate::server::objects::socket_object::Socket;
@@ -48,11 +54,17 @@ pub struct Ack {
     guard: AckGuard,
     id: Option<u64>,
     answered: Option<AckOnce>,
+    /// Whether it depends on the calls that the running code has not awaited.
+    follows_calls: bool,
 }
 
 impl Ack {
     pub(crate) fn new(socket: Socket, id: Option<u64>, answered: Option<AckOnce>) -> Self {
-        Self { guard: AckGuard::new(socket, id), id, answered }
+        Self { guard: AckGuard::new(socket, id), id, answered, follows_calls: false }
+    }
+
+    pub(super) fn of_handler(socket: Socket, id: Option<u64>, answered: Option<AckOnce>) -> Self {
+        Self { follows_calls: true, ..Self::new(socket, id, answered) }
     }
 
     /// Whether the client asked for an ack.
@@ -62,15 +74,19 @@ impl Ack {
 
     /// Sends the answer. A tuple or an array of fixed length is several arguments.
     ///
-    /// The client gets the answer after all events that this node has emitted to it before,
-    /// whether the application has awaited the emits or not. But the answer waits only about a
-    /// second for an uncommitted emit, and not at all while 10,000 acks of the namespace are
-    /// waiting.
+    /// The answer waits for the emits, joins and session writes that the handler has not awaited.
+    /// If one of them fails for a temporary cause, no ack is sent, so that the client retries. After
+    /// another failure, the ack is an error. In a task that you spawn, this covers the calls since
+    /// its last `await`.
+    ///
+    /// The answer also follows the events that other tasks of this node have emitted to the client,
+    /// but it waits only about a second for those.
     ///
     /// Returns an error only if the arguments cannot be written as JSON. `Ok` does not mean that
     /// the client has received the answer.
     pub fn send(self, args: impl Serialize) -> Result<(), EmitError> {
         if self.id.is_none() {
+            self.send_pieces(&[], &[]);
             return Ok(());
         }
         let payload = to_payload(None, &args).map_err(EmitError::Encode)?;
@@ -106,21 +122,70 @@ impl Ack {
     }
 
     fn send_pieces(self, json: &[&str], attachments: &[Bytes]) {
+        let unawaited = self.follows_calls.then(handler_calls::take_unawaited).flatten();
         let socket = &self.guard.socket;
         // A client that has disconnected does not wait for the answer.
         if let Some(id) = self.id
             && socket.is_connected()
             && self.answered.is_none_or(|answered| answered.mark_answered())
         {
+            if let Some(calls) = unawaited {
+                let answer =
+                    Payload { json: json.concat().into(), attachments: attachments.into() };
+                return LateAck { guard: self.guard, id, answer, failure: OnceLock::new() }
+                    .send_after(calls);
+            }
             let adapter = socket.adapter().clone();
             let packet =
                 adapter.encoder().pieces(Kind::Ack, adapter.name(), Some(id), json, attachments);
             let recipient = socket.recipient().clone();
             socket.note_ack(id, &packet);
             socket.report(Activity::Ack(id, json, attachments));
-            adapter.push_ack(&recipient, packet, self.guard);
+            adapter.push_ack(&recipient, Some(packet), self.guard);
         }
     }
+}
+
+/// An ack that waits for the calls of its handler, and for earlier packets to its client. Each of
+/// the two has a reference, and the last one sends it.
+struct LateAck {
+    guard: AckGuard,
+    id: u64,
+    answer: Payload,
+    /// Set when the calls have ended.
+    failure: OnceLock<Option<ErrorKind>>,
+}
+
+impl LateAck {
+    fn send_after(self, calls: Unawaited) {
+        let ack = Arc::new(self);
+        let socket = &ack.guard.socket;
+        socket.adapter().push_ack(socket.recipient(), None, ack.clone());
+        calls.then(move |failure| _ = ack.failure.set(failure));
+    }
+}
+
+impl Drop for LateAck {
+    fn drop(&mut self) {
+        let socket = &self.guard.socket;
+        let failure = match self.failure.get() {
+            None => return,
+            Some(None) => return socket.answer_now(self.id, &self.answer),
+            Some(Some(kind)) if kind.is_temporary() => temporary_failure(),
+            Some(Some(_)) => EventFailure::permanent("Failed", INTERNAL_ERROR),
+        };
+        if let Some(answer) = failure.ack_for(socket, || error_object(INTERNAL_ERROR)) {
+            socket.answer_now(self.id, &answer);
+        }
+    }
+}
+
+fn temporary_failure() -> EventFailure {
+    EventFailure::temporary("Unavailable", "the server cannot handle the event now")
+}
+
+fn error_object(message: &str) -> serde_json::Value {
+    json!({"error": {"message": message}})
 }
 
 /// Answers an event with the error of a handler, unless another handler answers it.
@@ -144,9 +209,16 @@ impl ErrorAck {
     }
 
     pub(in crate::server) fn send(self, socket: Socket, message: &str) {
-        let answer = to_payload(None, &json!({"error": {"message": message}}));
+        let answer = to_payload(None, &error_object(message));
         let ack = Ack::new(socket, Some(self.id), Some(self.answered));
         ack.send_if_unanswered(answer.expect("text is JSON"));
+    }
+
+    /// Only a client that has asked for error acks gets one.
+    pub(in crate::server) fn ask_for_retry(self, socket: Socket) {
+        if let Some(answer) = temporary_failure().ack_for(&socket, serde_json::Value::default) {
+            Ack::new(socket, Some(self.id), Some(self.answered)).send_if_unanswered(answer);
+        }
     }
 }
 

@@ -104,7 +104,7 @@ impl FromContext for Ack {
             Occasion::Event { ack_id, answered, .. } => (ack_id, answered.cloned()),
             _ => (None, None),
         };
-        Ok(Self::new(context.socket.clone(), id, answered))
+        Ok(Self::of_handler(context.socket.clone(), id, answered))
     }
 }
 

@@ -54,7 +54,8 @@ where
     }
 }
 
-/// Why [`Middleware`] does not admit a client: for good, or for now.
+/// Why [`Middleware`] does not admit a client: for good, or for now. A handler can return it too:
+/// [`new`](Self::new) is then the ack's error, and after [`retry`](Self::retry) no ack is sent.
 ///
 /// `?` converts the errors of emits, joins and session writes. Their temporary failures, such as a
 /// missing quorum, ask for a [retry](Self::retry).
@@ -91,6 +92,10 @@ impl Rejection {
     /// Whether the client is asked to retry.
     pub fn is_retry(&self) -> bool {
         matches!(self.0, Verdict::Retry(_))
+    }
+
+    pub(super) fn is_bug(&self) -> bool {
+        matches!(self.0, Verdict::Bug(_))
     }
 
     fn of(error: &impl Display, is_temporary: bool) -> Self {
@@ -183,15 +188,13 @@ impl From<ProposeError> for Rejection {
 
 impl From<EmitError> for Rejection {
     fn from(error: EmitError) -> Self {
-        use EmitError::{Draining, NoQuorum, Overloaded, Timeout};
-        Self::of(&error, matches!(error, NoQuorum | Timeout | Draining | Overloaded))
+        Self::of(&error, error.kind().is_temporary())
     }
 }
 
 impl From<SessionError> for Rejection {
     fn from(error: SessionError) -> Self {
-        use SessionError::{Conflict, Contended, Propose};
-        Self::of(&error, matches!(error, Propose(_) | Contended | Conflict { .. }))
+        Self::of(&error, error.kind().is_temporary())
     }
 }
 
@@ -206,19 +209,10 @@ impl From<AckError> for Rejection {
 
 impl From<Error> for Rejection {
     fn from(error: Error) -> Self {
-        let is_temporary = matches!(
-            error.kind(),
-            ErrorKind::NoQuorum
-                | ErrorKind::Timeout
-                | ErrorKind::Draining
-                | ErrorKind::QueueFull
-                | ErrorKind::SessionsFull
-                | ErrorKind::SessionConflict
-                | ErrorKind::SessionContended
-                | ErrorKind::TooManySessionWrites
-                | ErrorKind::Upgrading
-        );
-        Self::of(&error, is_temporary)
+        match error.kind() {
+            ErrorKind::Token => Self(Verdict::Bug(error.to_string())),
+            kind => Self::of(&error, kind.is_temporary()),
+        }
     }
 }
 
@@ -241,13 +235,14 @@ mod tests {
             assert_eq!(retries(kind), [true; 3], "{kind}");
             assert!(Rejection::from(SessionError::of(kind)).is_retry(), "{kind}");
         }
-        for kind in [ErrorKind::TooManyRooms, ErrorKind::Reserved] {
+        for kind in [ErrorKind::TooManyRooms, ErrorKind::Reserved, ErrorKind::ChangeTooLarge] {
             assert_eq!(retries(kind), [false; 3], "{kind}");
         }
         for (kind, is_retry) in [
             (ErrorKind::SessionsFull, true),
             (ErrorKind::SessionContended, true),
             (ErrorKind::SessionOver, false),
+            (ErrorKind::Panicked, false),
             (ErrorKind::SessionTooDeep, false),
         ] {
             assert_eq!(Rejection::from(SessionError::of(kind)).is_retry(), is_retry, "{kind}");

@@ -1,6 +1,6 @@
 //! The trait of handlers, and how the node runs them.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::Poll;
@@ -9,6 +9,7 @@ use futures_util::FutureExt as _;
 use tracing::{debug, error, warn};
 
 use super::ack::ErrorAck;
+use super::disclosure::INTERNAL_ERROR;
 use super::extract::FromContext;
 use super::handler_result::{HandlerResult, UnitByDefault};
 use crate::adapter::{Activity, Cluster, EventProblem, Phase};
@@ -16,6 +17,7 @@ use crate::limits::{WarningLimit, shorten};
 use crate::metrics;
 use crate::metrics::events::CONNECT_EVENT;
 use crate::server::base::event_values::ExtractError;
+use crate::server::base::handler_calls::HandlerCalls;
 use crate::server::objects::handler_call::{BoxHandler, Context, HandlerFuture, Occasion};
 use crate::server::objects::socket_object::{Reporter, Socket};
 use crate::socketio::{Payload, argument_number, explain_arguments};
@@ -219,6 +221,8 @@ pub(crate) fn run_for_event(mut future: HandlerFuture, socket: &Socket, event: O
     // The task must not own the socket: the handler may wait until an extension is dropped.
     let (reporter, cluster) = (socket.reporter(), socket.cluster().clone());
     let recipient = Arc::downgrade(socket.recipient());
+    let mut calls = HandlerCalls::current();
+    let future = poll_fn(move |context| calls.follow(|| future.as_mut().poll(context)));
     socket.cluster().spawn_handler(async move {
         if AssertUnwindSafe(future).catch_unwind().await.is_err() {
             let is_connected = recipient.upgrade().is_some_and(|it| it.phase() == Phase::Connected);
@@ -271,7 +275,7 @@ fn report(context: &Context<'_>, error: &ExtractError) {
     let message = match error {
         ExtractError::Shape(_) => explain(error),
         // A fault of the application.
-        ExtractError::Absent(_) => "internal server error".to_owned(),
+        ExtractError::Absent(_) => INTERNAL_ERROR.to_owned(),
     };
     ack.send(context.socket.clone(), &message);
 }

@@ -7,6 +7,7 @@ use futures_util::FutureExt as _;
 use tracing::{debug, warn};
 
 use super::ack::ErrorAck;
+use super::disclosure::Disclosure;
 use crate::adapter::{Activity, EventProblem};
 use crate::limits::{WarningLimit, shorten};
 use crate::metrics::events::CONNECT_EVENT;
@@ -20,10 +21,12 @@ use crate::server::session::SessionUpdate;
 ///
 /// - `()`: the usual case.
 /// - `Result<(), E>` with any error that implements `Display`. The node logs the error with the
-///   name of the event, and with `{:#}`, which shows the causes of an `anyhow` error. If the client waits for an ack, and no handler sends one, the client gets
-///   `{"error": {"message": …}}`. Errors of catch-all listeners are only logged.
+///   name of the event, and with `{:#}`, which shows the causes of an `anyhow` error. If the client
+///   waits for an ack, and no handler sends one, the client gets `{"error": {"message": …}}`. The
+///   message is `internal server error`, unless the error is a string or a type of this library.
+///   After a temporary failure, the client gets no ack. Errors of catch-all listeners are only logged.
 /// - [`Agreed`] or [`SessionUpdate`], which `emit`, `join` and similar calls return. The node
-///   drops this value. To report a failure, await the call and return its `Result`.
+///   drops this value, and logs a failure.
 ///
 /// The node logs an error as a warning once a minute for each event, and otherwise at `debug`. For
 /// several kinds of errors, use `Box<dyn Error + Send + Sync>`.
@@ -83,7 +86,7 @@ impl<E: Display + 'static> HandlerResult for Result<(), E> {
         let running = call(context)?;
         Ok(Box::pin(running.map(move |result| {
             if let Err(error) = result {
-                report.send(&error);
+                report.send(&error, Disclosure::of(&error));
             }
         })))
     }
@@ -115,7 +118,7 @@ impl ErrorReport {
         }
     }
 
-    fn send(self, error: &impl Display) {
+    fn send(self, error: &dyn Display, disclosure: Disclosure) {
         let event = shorten(&self.event);
         let namespace = self.socket.namespace_name();
         let (sid, socket) = (&self.socket.handshake().sid, self.socket.id());
@@ -126,7 +129,7 @@ impl ErrorReport {
         } else {
             debug!(event, namespace, %sid, %socket, error = format!("{error:#}"), "handler failed");
         }
-        let message = error.to_string();
+        let message = format!("{error:#}");
         let failure = Activity::EventProblem(&self.event, EventProblem::Failed(&message));
         if self.is_event {
             self.socket.report(failure);
@@ -136,8 +139,10 @@ impl ErrorReport {
         } else {
             self.socket.tell_watchers(failure);
         }
-        if let Some(ack) = self.ack {
-            ack.send(self.socket, &message);
+        match self.ack {
+            Some(ack) if disclosure == Disclosure::Temporary => ack.ask_for_retry(self.socket),
+            Some(ack) => ack.send(self.socket, disclosure.message(&message)),
+            None => {}
         }
     }
 }

@@ -28,7 +28,7 @@ use crate::server::handlers::handler;
 use crate::server::handlers::handler::Handler;
 use crate::server::objects::handler_call::ServerEvent;
 use crate::server::objects::namespace_object::{NamespaceHandle, ParentInner};
-use crate::server::objects::server_object::Io;
+use crate::server::objects::server_object::{Io, IoInner};
 use crate::server::objects::socket_object::Socket;
 use crate::server::socket::companions::MakeCompanion;
 use crate::transport::Handshake;
@@ -51,7 +51,8 @@ impl Io {
             Rule::Pattern(known) => known.as_str() == pattern,
             Rule::When(_) => false,
         };
-        self.parents().iter().find(has_pattern).cloned().map(ParentNamespace)
+        let parent = self.parents().iter().find(has_pattern).cloned()?;
+        Some(ParentNamespace(parent, Arc::downgrade(&self.0)))
     }
 }
 
@@ -75,17 +76,17 @@ pub(crate) enum SearchFailure {
 }
 
 impl ParentSearch {
-    /// Starts the search. It asks the parents in the order of their registration, and ends at the
-    /// first one that allows the name.
+    /// Starts the search. It asks `parents` in order, and ends at the first one that allows the name.
     pub(crate) fn start(
         io: &Io,
+        parents: Arc<Vec<Arc<ParentInner>>>,
         name: ByteString,
         auth: ConnectAuth,
         handshake: Arc<Handshake>,
         outbox: Arc<Outbox>,
     ) -> Self {
         let found = Arc::new(OnceLock::new());
-        let (parents, result) = (io.parents(), found.clone());
+        let result = found.clone();
         let (wanted_name, client_auth) = (name.clone(), auth.text.clone());
         let tokens = io.tokens().cloned();
         let cluster = io.cluster().clone();
@@ -132,9 +133,9 @@ async fn first_allowing(
 /// connects to it.
 ///
 /// A new child gets the handlers and the middleware that the parent has at that moment. An emit
-/// reaches all children that exist on this node, and in each child the sockets on all nodes.
+/// reaches the children of all nodes.
 #[derive(Clone)]
-pub struct ParentNamespace(pub(crate) Arc<ParentInner>);
+pub struct ParentNamespace(pub(crate) Arc<ParentInner>, pub(in crate::server) Weak<IoInner>);
 
 impl ParentNamespace {
     /// Sets the delivery mode of children that are created from now on. The settings of the node
@@ -218,9 +219,26 @@ impl ParentNamespace {
         children
     }
 
-    /// Selects the sockets of all children that exist on this node now.
+    /// Selects the sockets of all children that exist now, on any node. This node learns of the
+    /// others' children within milliseconds.
     pub fn operator(&self) -> ParentOperator {
-        ParentOperator(self.children().iter().map(NamespaceHandle::operator).collect())
+        let mut children = self.children();
+        if let Some(io) = self.1.upgrade().map(Io) {
+            let is_own = |parent: Arc<ParentInner>| Arc::ptr_eq(&parent, &self.0);
+            let is_child = |name: &str, key| match key {
+                0 => io.parent_by_pattern(name).is_some_and(is_own),
+                key => key == self.0.key,
+            };
+            let state = io.cluster().view();
+            let remote = state.namespaces().filter(|name| {
+                is_child(name, state.parent_key(name))
+                    && children.binary_search_by(|child| child.name().cmp(name)).is_err()
+                    && io.namespace(name).is_none_or(|it| it.parent.clone().is_some_and(is_own))
+            });
+            let remote: Vec<_> = remote.map(|name| io.address(name, Some(&self.0))).collect();
+            children.extend(remote);
+        }
+        ParentOperator(children.iter().map(NamespaceHandle::operator).collect())
     }
 
     /// Selects the sockets of all children that are in these rooms: see

@@ -1,5 +1,6 @@
 //! The methods of [`NamespaceHandle`]. This file registers handlers and middleware.
 
+mod declarations;
 pub(super) mod departed_sockets;
 pub(super) mod dynamic;
 pub(super) mod handler_registry;
@@ -24,7 +25,7 @@ use crate::adapter::{Projector, RoomEvent};
 
 impl NamespaceHandle {
     pub(crate) fn set_sink(&self, sink: EventSink) {
-        self.0.registry().change(|handlers| handlers.sink = Some(sink));
+        self.declared().registry().change(|handlers| handlers.sink = Some(sink));
     }
 
     pub(crate) fn is_child_of(&self, parent: &dynamic::ParentNamespace) -> bool {
@@ -35,19 +36,19 @@ impl NamespaceHandle {
     /// `connection` in Socket.IO). It starts before the handlers for the first event of the
     /// client.
     pub fn on_connect<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry().on_connect(handler);
+        self.declared().registry().on_connect(handler);
         self
     }
 
     /// Adds a connect handler that runs only for the next client that connects to this node.
     pub fn on_connect_once<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry().on_connect_once(handler);
+        self.declared().registry().on_connect_once(handler);
         self
     }
 
     /// Adds a connect handler that runs before the existing ones.
     pub(crate) fn on_connect_first<Args>(&self, handler: impl Handler<Args>) {
-        self.0.registry().on_connect_first(handler);
+        self.declared().registry().on_connect_first(handler);
     }
 
     /// Adds a handler for an event of all clients.
@@ -57,54 +58,54 @@ impl NamespaceHandle {
     /// first answer is sent. The handlers for one client start in the order in which its events
     /// arrived.
     pub fn on<Args>(&self, event: &str, handler: impl Handler<Args>) -> &Self {
-        self.0.registry().on(event, handler);
+        self.declared().registry().on(event, handler);
         self
     }
 
     /// Adds a handler that runs only for the next event of this name, from any client of this
     /// node.
     pub fn once<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
-        self.0.registry().once(event, handler)
+        self.declared().registry().once(event, handler)
     }
 
     /// Like [`on`](Self::on), but returns an id for [`remove_listener`](Self::remove_listener).
     pub fn add_listener<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
-        self.0.registry().on(event, handler)
+        self.declared().registry().on(event, handler)
     }
 
     /// Removes a handler that [`add_listener`](Self::add_listener) or [`once`](Self::once) has
     /// added.
     pub fn remove_listener(&self, listener: ListenerId) {
-        self.0.registry().remove_listener(listener);
+        self.existing().registry().remove_listener(listener);
     }
 
     /// Removes all handlers of the namespace for an event. The handlers of single sockets stay.
     pub fn off(&self, event: &str) {
-        self.0.registry().off(event);
+        self.existing().registry().off(event);
     }
 
     /// Adds a handler that runs for each event for which neither the namespace nor the socket has
     /// a handler.
     pub fn on_fallback<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry().on_fallback(handler);
+        self.declared().registry().on_fallback(handler);
         self
     }
 
     /// Returns the handlers of the namespace for an event, in the order in which they run. Does
     /// not include the handlers of single sockets.
     pub fn listeners(&self, event: &str) -> Vec<ListenerId> {
-        self.0.handlers().events.ids(event)
+        self.existing().handlers().events.ids(event)
     }
 
     /// Returns the names of the events for which the namespace has handlers, sorted.
     pub fn event_names(&self) -> Vec<String> {
-        self.0.handlers().events.names()
+        self.existing().handlers().events.names()
     }
 
     /// Adds a handler that runs when a socket is about to disconnect, before it leaves its rooms.
     /// The handler can take a [`Reason`](super::Reason).
     pub fn on_disconnecting<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry().on_disconnecting(handler);
+        self.declared().registry().on_disconnecting(handler);
         self
     }
 
@@ -114,14 +115,14 @@ impl NamespaceHandle {
     /// The handler runs on the node of the socket. If that node dies, see
     /// [`Io::on_socket_gone`](super::Io::on_socket_gone).
     pub fn on_disconnect<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry().on_disconnect(handler);
+        self.declared().registry().on_disconnect(handler);
         self
     }
 
     /// Adds a handler that runs when middleware rejects an event of a socket, or when a client
     /// sends an invalid packet. The handler can take an [`EventError`](super::EventError).
     pub fn on_error<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry().on_error(handler);
+        self.declared().registry().on_error(handler);
         self
     }
 
@@ -135,13 +136,13 @@ impl NamespaceHandle {
         F: Fn(ServerEvent) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
-        self.0.registry().on_server_event(event, handler);
+        self.declared().registry().on_server_event(event, handler);
         self
     }
 
     /// Removes all handlers for a server-side event.
     pub fn off_server_event(&self, event: &str) {
-        self.0.registry().off_server_event(event);
+        self.existing().registry().off_server_event(event);
     }
 
     /// Adds a listener for room events of this node: `create-room`, `join-room`, `leave-room` and
@@ -179,7 +180,7 @@ impl NamespaceHandle {
         F: Fn(Socket) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), ConnectError>> + Send + 'static,
     {
-        self.0.registry().with(middleware);
+        self.declared().registry().with(middleware);
         self
     }
 
@@ -192,7 +193,7 @@ impl NamespaceHandle {
     /// Creates a companion for each socket that connects from now on, after the connect handlers
     /// and before the first event.
     pub(crate) fn add_companion(&self, make: MakeCompanion) {
-        self.0.registry().add_companion(make);
+        self.declared().registry().add_companion(make);
     }
 }
 

@@ -7,12 +7,15 @@ use std::sync::atomic::Ordering;
 use bytestring::ByteString;
 use regex::Regex;
 use serde_json::Value;
+use sha2::{Digest as _, Sha256};
 use tracing::error;
 
 use super::dynamic::{InvalidPattern, ParentNamespace};
 use crate::adapter::{DeliveryMode, RecoveryConfig, WindowLimit};
 use crate::server::base::parent_rule::{NoWorker, Rule};
-use crate::server::objects::namespace_object::{NamespaceHandle, NamespaceInner, ParentInner};
+use crate::server::objects::namespace_object::{
+    AskedDelivery, NamespaceHandle, NamespaceInner, ParentInner,
+};
 use crate::server::objects::server_object::{Io, NewNamespace};
 
 /// A parent with stateless children keeps empty ones while it has at most this many children. So an
@@ -35,93 +38,60 @@ impl Drop for NamespaceGuard {
 }
 
 impl Io {
-    /// Returns the namespace `name`. Creates the namespace if it does not exist, so that clients
-    /// can connect to it. The server creates `/` itself when the first client connects to it, if
-    /// the application has not done so.
-    ///
-    /// A new namespace has replicated delivery, unless the setting `namespaces."…".delivery` says
-    /// otherwise. If the name matches an earlier [`of_pattern`](Self::of_pattern), the new
-    /// namespace is a child of that parent: it gets the parent's handlers, middleware and delivery
-    /// mode.
-    pub fn of(&self, name: &str) -> NamespaceHandle {
-        self.of_mode(name, DeliveryMode::default())
-    }
-
-    /// Like [`of`](Self::of), but a new namespace has the delivery mode `mode`. The settings of
-    /// the node and the mode of a parent take precedence.
-    pub fn of_mode(&self, name: &str, mode: DeliveryMode) -> NamespaceHandle {
-        self.open(name, mode, None)
-    }
-
-    /// Like [`of`](Self::of), but a new namespace has connection state recovery: a client that
-    /// reconnects after a short interruption gets its socket back, on any node, with the packets
-    /// that it missed.
-    ///
-    /// All nodes must use the same `recovery`. The node's settings for this namespace take
-    /// precedence. Of `[recovery]`, only `skip_middlewares = false` applies.
-    pub fn of_recoverable(&self, name: &str, recovery: RecoveryConfig) -> NamespaceHandle {
-        self.open(name, DeliveryMode::Replicated, Some(recovery))
-    }
-
-    fn open(
-        &self,
-        name: &str,
-        mode: DeliveryMode,
-        recovery: Option<RecoveryConfig>,
-    ) -> NamespaceHandle {
-        if let Some(inner) = self.namespace(name) {
-            return NamespaceHandle(inner);
-        }
-        let parent = self.parents().iter().find(|parent| parent.matches(name)).cloned();
-        let mode = parent.as_ref().map_or(mode, |parent| parent.mode());
-        NamespaceHandle(self.make(name, mode, recovery, parent, |inner| inner.clone()))
-    }
-
     /// Registers a parent for all namespaces whose names match a regular expression (syntax of the
     /// crate `regex`). The server creates such a namespace when the first client connects to it.
     ///
     /// If several parents allow a name, the parent that was registered first gets the namespace.
     /// Returns [`InvalidPattern`] if `pattern` is not a valid regular expression.
     pub fn of_pattern(&self, pattern: &str) -> Result<ParentNamespace, InvalidPattern> {
-        Ok(self.add_parent(Rule::Pattern(Regex::new(pattern)?)))
+        Ok(self.add_parent(Rule::Pattern(Regex::new(pattern)?), 0))
     }
 
     /// Registers a parent for all namespaces that the function `allows` accepts. The function gets
     /// the name of the namespace and the `auth` option of the client (`null` if the client has not
     /// set it).
     ///
-    /// The function runs for each client that connects to a namespace which does not exist. When
-    /// it returns true, the server creates the namespace.
+    /// The function decides for each client. The first one that it accepts creates the namespace,
+    /// and no other parent can admit a client to that namespace.
     pub fn of_when<F, Fut>(&self, allows: F) -> ParentNamespace
     where
         F: Fn(String, Value) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = bool> + Send + 'static,
     {
-        self.add_parent(Rule::when(allows))
+        self.add_parent(Rule::when(allows), self.new_parent_key(std::any::type_name::<F>()))
     }
 
-    /// Like [`of_when`](Self::of_when), for the built-in services. If `allows` cannot decide, the
-    /// client tries again. Clients choose the names, so empty children are removed even without
+    /// The key follows the function's path, so a new version of the program may add other parents.
+    /// The closures of one function have the same path, and get consecutive keys.
+    fn new_parent_key(&self, path: &str) -> u64 {
+        let hash = Sha256::digest(path).into_iter().take(7);
+        let first = 1 + hash.fold(0, |number, byte| number << 8 | u64::from(byte));
+        let parents = self.parents();
+        (first..).find(|key| parents.iter().all(|it| it.key != *key)).expect("the range is open")
+    }
+
+    /// Like [`of_when`](Self::of_when), for the built-in services. `allows` runs only for a missing
+    /// namespace. If it cannot decide, the client tries again. Clients choose the names, so empty children are removed even without
     /// `cleanup_empty_child_namespaces`, but for [`SPARE_CHILDREN`].
     pub(crate) fn try_of_when<F, Fut>(&self, allows: F) -> ParentNamespace
     where
         F: Fn(String, Value) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<bool, NoWorker>> + Send + 'static,
     {
-        let parent =
-            self.add_parent(Rule::When(Box::new(move |name, auth| Box::pin(allows(name, auth)))));
+        let rule = Rule::When(Box::new(move |name, auth| Box::pin(allows(name, auth))));
+        let parent = self.add_parent(rule, 0);
         parent.0.has_stateless_children.store(true, Ordering::Relaxed);
         parent
     }
 
-    fn add_parent(&self, rule: Rule) -> ParentNamespace {
-        let parent = Arc::new(ParentInner::new(rule));
+    fn add_parent(&self, rule: Rule, key: u64) -> ParentNamespace {
+        let parent = Arc::new(ParentInner::new(rule, key));
         self.0.parents.rcu(|parents| {
             let mut parents = Vec::clone(parents);
             parents.push(parent.clone());
             parents
         });
-        ParentNamespace(parent)
+        ParentNamespace(parent, Arc::downgrade(&self.0))
     }
 
     /// Registers a hook that runs for each new namespace except `/`, before the first client can
@@ -139,24 +109,23 @@ impl Io {
 
     /// Calls `take` with the namespace, which is created if it does not exist. No namespace can be
     /// removed while `take` runs.
-    fn make<R>(
+    pub(super) fn make<R>(
         &self,
         name: &str,
-        mode: DeliveryMode,
-        recovery: Option<RecoveryConfig>,
+        asked: AskedDelivery,
         parent: Option<Arc<ParentInner>>,
         take: impl FnOnce(&Arc<NamespaceInner>) -> R,
     ) -> R {
-        let mode = self.0.settings.delivery.get(name).copied().unwrap_or(mode);
-        let recovery = self.recovery_of(name, mode, recovery);
+        let (mode, recovery) = self.delivery_of(name, asked, parent.as_deref());
         let mut namespaces =
             self.0.namespaces.write().expect("nothing panics while it holds the namespaces");
         if let Some(inner) = namespaces.get(name) {
             return take(inner);
         }
         let name = ByteString::from(name.to_owned());
-        let adapter = self.cluster().adapter_with_window(&name, mode, recovery);
-        let inner = Arc::new(NamespaceInner::new(adapter, parent));
+        let adapter = self.cluster().adapter_with_exactly(&name, mode, recovery);
+        adapter.set_parent_key(parent.as_ref().map_or(0, |parent| parent.key));
+        let inner = Arc::new(NamespaceInner::new(adapter, asked, parent));
         if let Some(parent) = &inner.parent {
             parent.add_child(&inner);
         }
@@ -165,6 +134,30 @@ impl Io {
         drop(namespaces);
         self.announce_namespace(&inner);
         taken
+    }
+
+    pub(super) fn replace_namespace(&self, successor: NamespaceInner) -> Arc<NamespaceInner> {
+        let inner = Arc::new(successor);
+        let mut namespaces =
+            self.0.namespaces.write().expect("nothing panics while it holds the namespaces");
+        if let Some(parent) = &inner.parent {
+            parent.add_child(&inner);
+        }
+        namespaces.insert(inner.name().clone(), inner.clone());
+        inner
+    }
+
+    /// The settings override a parent, and a parent overrides the application's call.
+    pub(super) fn delivery_of(
+        &self,
+        name: &str,
+        asked: AskedDelivery,
+        parent: Option<&ParentInner>,
+    ) -> (DeliveryMode, Option<(RecoveryConfig, WindowLimit)>) {
+        let mode =
+            self.configured_delivery(name).or_else(|| parent.map(ParentInner::mode)).or(asked.mode);
+        let mode = mode.unwrap_or_default();
+        (mode, self.recovery_of(name, mode, asked.recovery))
     }
 
     /// Gives recovery to all later namespaces that have replicated delivery.
@@ -225,7 +218,7 @@ impl Io {
     }
 
     /// Like [`enter_namespace`](Self::enter_namespace), for a name that no parent allows. Creates
-    /// `/`, because clients can always connect to it. Returns `None` for other names.
+    /// `/`, because clients can connect to it unless its parent refuses them.
     pub(crate) fn enter_namespace_without_parent(
         &self,
         name: &str,
@@ -234,7 +227,7 @@ impl Io {
             return None;
         }
         self.of(name);
-        self.enter_namespace(name)
+        self.enter_namespace(name).filter(|(namespace, _)| namespace.checking_parent().is_none())
     }
 
     /// Like [`enter_namespace`](Self::enter_namespace), but creates the namespace as a child of
@@ -245,7 +238,7 @@ impl Io {
         parent: &Arc<ParentInner>,
     ) -> (Arc<NamespaceInner>, Option<NamespaceGuard>) {
         let take = |inner: &Arc<NamespaceInner>| (inner.clone(), self.guard_namespace(inner));
-        let (inner, guard) = self.make(name, parent.mode(), None, Some(parent.clone()), take);
+        let (inner, guard) = self.make(name, AskedDelivery::default(), Some(parent.clone()), take);
         inner.announced.wait();
         (inner, guard)
     }

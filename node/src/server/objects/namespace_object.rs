@@ -9,8 +9,9 @@ use bytestring::ByteString;
 use futures_util::future::BoxFuture;
 
 use super::handler_call::{BoxHandler, BoxMiddleware, BoxServerHandler};
+use super::server_object::{Io, IoInner};
 use super::socket_object::Socket;
-use crate::adapter::{Adapter, DeliveryMode};
+use crate::adapter::{Adapter, DeliveryMode, RecoveryConfig};
 use crate::server::base::connect_error::ConnectError;
 use crate::server::base::listeners::{EventListeners, Listeners};
 use crate::server::base::parent_rule::Rule;
@@ -35,9 +36,25 @@ impl std::fmt::Debug for NamespaceHandle {
     }
 }
 
+/// The arguments of `of_mode` and `of_recoverable`.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(in crate::server) struct AskedDelivery {
+    pub(in crate::server) mode: Option<DeliveryMode>,
+    pub(in crate::server) recovery: Option<RecoveryConfig>,
+}
+
+impl AskedDelivery {
+    pub(in crate::server) fn or(self, other: Self) -> Self {
+        Self { mode: self.mode.or(other.mode), recovery: self.recovery.or(other.recovery) }
+    }
+}
+
 pub(crate) struct NamespaceInner {
     pub(crate) adapter: Arc<Adapter>,
-    registry: HandlerRegistry,
+    registry: Arc<HandlerRegistry>,
+    pub(in crate::server) asked: AskedDelivery,
+    /// Only a handle that addresses a missing namespace has it: see `namespace/declarations.rs`.
+    addressing_server: Weak<IoInner>,
     /// Set for dynamic namespaces.
     pub(in crate::server) parent: Option<Arc<ParentInner>>,
     /// The number of sockets of this node that are in a dynamic namespace or are connecting to it.
@@ -50,15 +67,45 @@ pub(crate) struct NamespaceInner {
 }
 
 impl NamespaceInner {
-    pub(crate) fn new(adapter: Arc<Adapter>, parent: Option<Arc<ParentInner>>) -> Self {
+    pub(in crate::server) fn new(
+        adapter: Arc<Adapter>,
+        asked: AskedDelivery,
+        parent: Option<Arc<ParentInner>>,
+    ) -> Self {
         let handlers = parent.as_ref().map(|parent| parent.handlers()).unwrap_or_default();
         Self {
             adapter,
-            registry: HandlerRegistry::new(handlers),
+            registry: Arc::new(HandlerRegistry::new(handlers)),
+            asked,
+            addressing_server: Weak::new(),
             parent,
             guarded_sockets: AtomicUsize::new(0),
             announced: OnceLock::new(),
         }
+    }
+
+    pub(in crate::server) fn addressed(adapter: Arc<Adapter>, io: &Io) -> Self {
+        let addressing_server = Arc::downgrade(&io.0);
+        Self { addressing_server, ..Self::new(adapter, AskedDelivery::default(), None) }
+    }
+
+    pub(in crate::server) fn addressing_server(&self) -> Option<Io> {
+        self.addressing_server.upgrade().map(Io)
+    }
+
+    /// The successor of a namespace without sockets. The handles of both share their handlers.
+    pub(in crate::server) fn with_adapter(
+        &self,
+        adapter: Arc<Adapter>,
+        asked: AskedDelivery,
+    ) -> Self {
+        let successor = Self::new(adapter, asked, self.parent.clone());
+        Self { registry: self.registry.clone(), announced: ().into(), ..successor }
+    }
+
+    /// The parent whose function must accept each client.
+    pub(in crate::server) fn checking_parent(&self) -> Option<&Arc<ParentInner>> {
+        self.parent.as_ref().filter(|parent| parent.key != 0)
     }
 
     pub(in crate::server) fn name(&self) -> &ByteString {
@@ -91,6 +138,8 @@ impl NamespaceInner {
 
 pub(crate) struct ParentInner {
     pub(in crate::server) rule: Rule,
+    /// Names a parent of `of_when` in the replicated state. 0 for other parents.
+    pub(in crate::server) key: u64,
     registry: HandlerRegistry,
     mode: Mutex<DeliveryMode>,
     /// Nothing is lost with an empty child, because the application keeps no state in it.
@@ -100,9 +149,10 @@ pub(crate) struct ParentInner {
 }
 
 impl ParentInner {
-    pub(crate) fn new(rule: Rule) -> Self {
+    pub(crate) fn new(rule: Rule, key: u64) -> Self {
         Self {
             rule,
+            key,
             registry: HandlerRegistry::default(),
             mode: Mutex::default(),
             has_stateless_children: AtomicBool::new(false),
@@ -111,7 +161,6 @@ impl ParentInner {
     }
 
     /// Whether a namespace that the application creates by this name is a child of this parent.
-    /// Only patterns match: a function also needs the `auth` of a client.
     pub(crate) fn matches(&self, name: &str) -> bool {
         matches!(&self.rule, Rule::Pattern(pattern) if pattern.is_match(name))
     }

@@ -1,16 +1,21 @@
 //! The data of the server: its namespaces, and the settings, hooks and sessions that they share.
 
 use std::any::{Any, TypeId};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
+use std::thread::ThreadId;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytestring::ByteString;
 use foldhash::fast::FixedState;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use super::handler_call::BoxMiddleware;
 use super::namespace_object::{NamespaceHandle, NamespaceInner, ParentInner};
+use super::socket_object::Socket;
 use crate::adapter::{Cluster, DeliveryMode, RecoveryConfig};
 use crate::auth::{Credentials, Tokens};
 use crate::limits::Rate;
@@ -21,7 +26,7 @@ use crate::server::base::publish_rules::PublishRules;
 use crate::server::base::server_settings::Settings;
 use crate::server::base::session_store::pending_writes::PendingWrites;
 use crate::server::base::session_store::sessions::Sessions;
-use crate::state::NodeStatus;
+use crate::state::{ClaimKey, NodeStatus, SocketId};
 use crate::transport;
 use crate::transport::Engine;
 
@@ -62,6 +67,34 @@ pub(in crate::server) struct IoInner {
     presence_hook: ArcSwapOption<PresenceHook>,
     states: ArcSwap<StatesByType>,
     own_metrics: ArcSwap<Vec<RenderMetrics>>,
+    /// The thread that registers the applications.
+    pub(in crate::server) starting_thread: OnceLock<ThreadId>,
+    pub(in crate::server) has_started: CancellationToken,
+    /// The tasks of `run_on_one_node`, and the token that stops them.
+    pub(in crate::server) single_tasks: (TaskTracker, CancellationToken),
+    /// Its task owns it, because it has sockets, which own the server.
+    pub(in crate::server) copy_queue: Weak<CopyQueue>,
+}
+
+/// One connection of a socket.
+pub(in crate::server) type SocketKey = (SocketId, ClaimKey);
+
+/// A socket whose `socket.data` may differ from its replicated copy.
+pub(in crate::server) struct ChangedData {
+    pub(in crate::server) socket: Socket,
+    /// The worker has newer data than the socket.
+    pub(in crate::server) is_unsaved: bool,
+    /// See `CopyData::read_at`.
+    pub(in crate::server) read_at: u64,
+}
+
+/// The sockets that wait for `socket/data_copies.rs`.
+#[derive(Default)]
+pub(in crate::server) struct CopyQueue {
+    pub(in crate::server) changed: Mutex<BTreeMap<SocketKey, ChangedData>>,
+    pub(in crate::server) has_changed: Notify,
+    /// How many sockets have no copy of their data, for each cure.
+    pub(in crate::server) dropped: Mutex<BTreeMap<&'static str, usize>>,
 }
 
 type StatesByType = hashbrown::HashMap<TypeId, Arc<dyn Any + Send + Sync>, FixedState>;
@@ -71,7 +104,11 @@ pub(crate) type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 pub(in crate::server) type NewNamespace = Arc<dyn Fn(NamespaceHandle) + Send + Sync>;
 
 impl Io {
-    pub(in crate::server) fn without_tasks(cluster: Arc<Cluster>, settings: Settings) -> Self {
+    pub(in crate::server) fn without_tasks(
+        cluster: Arc<Cluster>,
+        settings: Settings,
+        copy_queue: Weak<CopyQueue>,
+    ) -> Self {
         let peers = cluster.raft().peers();
         let live_nodes =
             move || peers.borrow().iter().filter(|peer| peer.status != NodeStatus::Down).count();
@@ -99,6 +136,10 @@ impl Io {
             presence_hook: ArcSwapOption::empty(),
             states: ArcSwap::default(),
             own_metrics: ArcSwap::default(),
+            starting_thread: OnceLock::new(),
+            has_started: CancellationToken::new(),
+            single_tasks: Default::default(),
+            copy_queue,
         }))
     }
 

@@ -334,8 +334,8 @@ impl Socket {
     ///
     /// This node keeps the object. Other nodes can read it with
     /// [`fetch_details`](crate::server::Operator::fetch_details). A [recovered](Self::recovered)
-    /// socket gets its data back, unless its node has failed or the data is longer than 16 KiB as
-    /// JSON text. For data that all nodes share, use the [session](Self::session).
+    /// socket gets its data back. After a failure of its node, the changes of the last two seconds
+    /// may be missing. For data that all nodes share, use the [session](Self::session).
     pub fn data(&self) -> Arc<Map<String, Value>> {
         self.own().map(|mut own| own.current_data().clone()).unwrap_or_default()
     }

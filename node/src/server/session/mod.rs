@@ -18,7 +18,8 @@ use tokio::sync::oneshot;
 use tracing::debug;
 
 use super::base::error::Error;
-use super::base::session_store::pending_session::Edit;
+use super::base::handler_calls;
+use super::base::session_store::pending_session::{Done, Edit};
 use super::base::session_store::session_results::{Reading, SessionError};
 use super::base::session_store::sessions::{SessionRef, Sessions};
 use super::objects::server_object::Io;
@@ -96,8 +97,7 @@ impl Session {
     /// If another write comes first, from this node or another one, `change` runs again on the new
     /// object, so that no write is lost. So `change` should do nothing but change the object. It
     /// may read sessions. If it panics when it runs again, the node logs an error, and the write
-    /// fails with [`ErrorKind::Panicked`], and never takes effect. [`SessionError`] has no variant
-    /// for a panic, and says `Timeout`.
+    /// fails with [`ErrorKind::Panicked`], and never takes effect.
     ///
     /// Resolves when the cluster has committed the write, and session filters on this node see it.
     pub fn update(
@@ -114,7 +114,7 @@ impl Session {
     }
 
     fn write(&self, edit: Edit) -> SessionUpdate {
-        let (done, updated) = oneshot::channel();
+        let (done, update) = SessionUpdate::pending();
         let cluster = self.io.cluster();
         if let Some(session_ref) = &self.session_ref {
             session_ref.set_written();
@@ -123,7 +123,7 @@ impl Session {
             let (io, id) = (self.io.clone(), self.id);
             cluster.spawn(async move { io.pending_writes().settle(io.cluster(), id).await });
         }
-        SessionUpdate(updated)
+        update
     }
 
     /// Returns the object with all writes that any node has made before this call.
@@ -252,16 +252,15 @@ impl Session {
         change: Change,
         to_result: impl FnOnce(&Outcome) -> Result<(), ErrorKind> + Send + 'static,
     ) -> SessionUpdate {
-        let (done, updated) = oneshot::channel();
+        let (done, update) = SessionUpdate::pending();
         let (waiter, _receipt) = Receipt::pending();
         let waiter = waiter.before_result(move |answer| {
-            // The application may have dropped the update.
-            let _ = done.send(
+            done.send(
                 answer.as_ref().map_err(|kind| *kind).and_then(to_result).map_err(Error::from),
             );
         });
         self.io.cluster().raft().proposals().enqueue_with(change, waiter);
-        SessionUpdate(updated)
+        update
     }
 
     /// Returns the value of one key, as this node knows it. It is `null` if the session does not
@@ -277,10 +276,7 @@ impl Session {
     pub fn set(&self, key: &str, value: impl Serialize) -> SessionUpdate {
         let value = match serde_json::to_value(value) {
             Ok(value) => value,
-            Err(error) => {
-                debug!(key, %error, "value for a session cannot be written as JSON");
-                return SessionUpdate::done(Err(Error::encode(error)));
-            }
+            Err(error) => return SessionUpdate::done(Err(Error::encode(error))),
         };
         let key = key.to_owned();
         self.update(move |object| {
@@ -313,14 +309,24 @@ impl std::fmt::Debug for Session {
 ///
 /// Resolves when the cluster has committed the change and this node has applied it.
 #[derive(Debug)]
-pub struct SessionUpdate(oneshot::Receiver<Result<(), Error>>);
+pub struct SessionUpdate {
+    result: oneshot::Receiver<Result<(), Error>>,
+    /// See [`Done::first_answer`]. `None` once the caller has polled this value.
+    first_answer: Option<Receipt>,
+}
 
 impl SessionUpdate {
+    fn pending() -> (Done, Self) {
+        let (sender, result) = oneshot::channel();
+        let (waiter, receipt) = Receipt::pending();
+        let done = Done { result: sender, first_answer: Some(waiter) };
+        (done, Self { result, first_answer: Some(receipt) })
+    }
+
     pub(in crate::server) fn done(result: Result<(), Error>) -> Self {
-        let (done, updated) = oneshot::channel();
-        // The receiver exists, so this cannot fail.
-        let _ = done.send(result);
-        Self(updated)
+        let (done, update) = Self::pending();
+        done.send(result);
+        update
     }
 
     /// Resolves like this value, but a failure has its exact cause.
@@ -332,8 +338,26 @@ impl SessionUpdate {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Result<(), Error>> {
+        self.first_answer = None;
+        let received = std::task::ready!(Pin::new(&mut self.result).poll(context));
         // The sender is dropped without a result only if the node stops.
-        Pin::new(&mut self.0).poll(context).map(|done| done.map_err(|_| ErrorKind::Timeout)?)
+        let result = received.unwrap_or_else(|_| Err(ErrorKind::Timeout.into()));
+        handler_calls::note_awaited(&result);
+        Poll::Ready(result)
+    }
+}
+
+impl Drop for SessionUpdate {
+    fn drop(&mut self) {
+        // `Done` logs a later failure.
+        self.result.close();
+        if let Ok(Err(error)) = self.result.try_recv() {
+            handler_calls::log_unawaited(&error);
+        }
+        if let Some(receipt) = self.first_answer.take() {
+            let finish = handler_calls::begin_unawaited();
+            receipt.on_result(|answer| finish(answer.err()));
+        }
     }
 }
 

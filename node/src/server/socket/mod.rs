@@ -5,11 +5,12 @@
 //! After a recovery, `socket.data` has two sources. If the cluster knows that the old connection is
 //! lost, the replicated state has a copy of the data (`SocketDetached`). If the client reconnects
 //! before anyone has noticed the loss, only the old owner has the data: this node asks that owner,
-//! and then proposes the claim. If that owner has failed, a worker's socket has a third source:
+//! and then proposes the claim. If that owner has failed, there is a third source:
 //! `state/recovery/data_copy.rs`.
 
 pub(super) mod companions;
 pub(super) mod conn;
+pub(super) mod data_copies;
 mod login_reports;
 pub(super) mod socket_listeners;
 
@@ -46,14 +47,11 @@ use crate::socketio::codec::Kind;
 use crate::socketio::{Payload, to_payload};
 use crate::state::{MAX_ROOMS, NodeId, Rooms, Target};
 use conn::Conn;
+use data_copies::MAX_COPIED_BYTES;
 
 /// The longest data, as JSON text, that is kept while a client is away. Each node keeps a copy,
 /// and so does the log.
 const MAX_DATA_BYTES: usize = 16 << 10;
-
-/// The same for a socket whose data is copied, which `gateway.max_data_bytes` limits already. A
-/// change must fit into a log entry.
-const MAX_COPIED_BYTES: usize = 1 << 20;
 
 /// How long a recovery waits for the data from the old owner. A live node answers much earlier.
 /// After this time, the client gets its socket with the replicated copy, or without data.
@@ -80,7 +78,7 @@ impl Socket {
     pub fn emit(&self, event: &str, args: impl Serialize) -> Agreed {
         match to_payload(Some(event), &args) {
             Ok(payload) => self.emit_payload(payload),
-            Err(error) => Agreed::refused(Error::encode(error)),
+            Err(error) => Agreed::refused(Error::encode_event(event, error)),
         }
     }
 
@@ -190,8 +188,7 @@ impl Socket {
     /// another node once that node has applied the join. In middleware, the join takes effect when
     /// the client connects.
     ///
-    /// A socket can be in 4,096 rooms, with names of up to 4,096 bytes. Other joins fail with
-    /// [`EmitError::TooManyRooms`](super::EmitError::TooManyRooms).
+    /// A socket can be in 4,096 rooms, with names of up to 4,096 bytes. Other joins fail.
     pub fn join(&self, rooms: impl IntoRooms) -> Agreed {
         let rooms = without_duplicates(self.without_own_room(rooms));
         if !self.adapter().admits_room_names(&rooms) {
@@ -297,7 +294,12 @@ impl Socket {
     ///
     /// `change` must not use this socket, because the socket is locked meanwhile.
     pub fn update_data<R>(&self, change: impl FnOnce(&mut Map<String, Value>) -> R) -> R {
-        self.change_own(|own| change(own.data_mut()))
+        let result = self.change_own(|own| change(own.data_mut()));
+        if self.adapter().recovery().is_some() {
+            self.note_changed_data(false);
+            self.adapter().note_new_data(self.recipient(), false);
+        }
+        result
     }
 
     /// Replaces the [data](Self::data) by the text of a JSON object, without parsing it.
@@ -307,16 +309,13 @@ impl Socket {
 
     /// Returns the [data](Self::data) as JSON text.
     pub(crate) fn data_text(&self) -> Arc<str> {
-        self.exact_data().unwrap_or_else(|| self.serialize_data().into())
+        let serialize = || serde_json::to_string(&*self.data()).expect("an object is JSON");
+        self.exact_data().unwrap_or_else(|| serialize().into())
     }
 
     /// The text that a worker or a recovery has set, unless Rust code has changed the data since.
     pub(in crate::server) fn exact_data(&self) -> Option<Arc<str>> {
         self.own()?.data_text.clone()
-    }
-
-    fn serialize_data(&self) -> String {
-        serde_json::to_string(&*self.data()).expect("an object is JSON")
     }
 
     /// Stores a Rust value in the socket, one for each type. Returns the previous value of this
@@ -338,33 +337,29 @@ impl Socket {
     }
 
     /// Returns the [`data`](Self::data) that the cluster keeps while the client is away, as JSON
-    /// text. `None` if it is empty or too long.
+    /// text. `None` if it is empty or too long, or if the copy has it.
     pub(in crate::server) fn data_to_keep(&self) -> Option<String> {
         let raft = self.cluster().raft();
         let is_copied = self.adapter().copies_data_of(self.recipient());
-        if let Some(text) = self.exact_data().filter(|text| &**text != "{}") {
-            let copy = || raft.read_state(|state| state.data_copy(self.id())?.text.clone());
-            if text.len() <= MAX_DATA_BYTES {
-                return Some(text.to_string());
-            }
-            // The copy can lag, so it replaces large data only if it is current.
-            if is_copied && text.len() <= MAX_COPIED_BYTES {
-                return (copy().as_ref() != Some(&text)).then(|| text.to_string());
-            }
-        }
-        if self.data().is_empty() {
+        let text = self.data_text();
+        if &*text == "{}" {
             // With `None`, an older copy would count. A connecting socket has not read it yet.
             let replaces_copy = is_copied && self.recipient().phase() != Phase::Connecting;
             return replaces_copy.then(|| "{}".to_owned());
         }
-        let text = self.serialize_data();
-        if text.len() > MAX_DATA_BYTES {
-            metrics::RECOVERIES.data_left_out.add(1);
-            let (sid, bytes) = (&self.handshake().sid, text.len());
-            debug!(%sid, socket = %self.id(), bytes, "data too large to be kept");
-            return None;
+        if text.len() <= MAX_DATA_BYTES {
+            return Some(text.to_string());
         }
-        Some(text)
+        // The copy can lag, so it replaces large data only if it is current.
+        if is_copied && text.len() <= MAX_COPIED_BYTES {
+            let copy = raft.read_state(|state| state.data_copy(self.id())?.text.clone());
+            return (copy.as_ref() != Some(&text)).then(|| text.to_string());
+        }
+        metrics::RECOVERIES.data_left_out.add(1);
+        let (sid, bytes) = (&self.handshake().sid, text.len());
+        debug!(%sid, socket = %self.id(), bytes, "data too large to be kept");
+        self.adapter().note_new_data(self.recipient(), true);
+        None
     }
 
     /// Gets the data and the empty spans of the claimed socket from its old owner, if a connection

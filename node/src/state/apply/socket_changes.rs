@@ -32,6 +32,7 @@ impl State {
             // The change was proposed twice. Two sockets do not get the same 120 random bits.
             return Outcome::SocketExists;
         }
+        self.sockets.set_parent(&up.namespace, up.parent);
         self.sockets.join(&id, &up.rooms);
         self.keep_socket(context, &up, shares_window);
         let SocketUp { socket, namespace, session, keep_session_ms, rooms, .. } = up;

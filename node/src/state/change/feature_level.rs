@@ -75,7 +75,7 @@ impl FeatureLevel {
     pub(crate) const TENTH: Self = Self(10);
 
     /// Adds snapshots of format 14. A session filter can accept both forms of a numeric user.
-    /// `WorkerStep::Up` names a program.
+    /// `WorkerStep::Up` names a program, and `SocketUp` the parent of its namespace.
     pub(crate) const ELEVENTH: Self = Self(11);
 
     /// No node serves below this level, so only the replay of stored logs knows the lower ones.

@@ -334,6 +334,9 @@ pub struct SocketUp {
     /// What the namespace keeps for the socket while it is detached. None if the client cannot
     /// recover it.
     pub recovery: Option<RecoveryTerms>,
+    /// Names the function of the application that has admitted the client to a dynamic namespace,
+    /// or is 0. The value of the newest socket applies to the namespace. From feature level 11 on.
+    pub parent: u64,
 }
 
 /// The limits of a namespace's recovery window. The limits of the newest socket apply to the whole

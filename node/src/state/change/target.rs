@@ -164,7 +164,10 @@ pub struct SessionFilter {
 
 /// A filter must be an object whose values are strings, numbers, booleans or null.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum FilterError {
+    #[error("an empty session filter would select everybody; to do that, leave the filter out")]
+    Empty,
     #[error("a session filter is an object")]
     NotAnObject,
     #[error("session filter key {key:?} is not a string, number, boolean or null")]
@@ -186,6 +189,18 @@ impl SessionFilter {
 
     pub fn pairs(&self) -> &[(String, Value)] {
         &self.pairs
+    }
+
+    /// The filter that demands both. `None` if they want different values for one key.
+    pub(crate) fn and(mut self, other: &Self) -> Option<Self> {
+        for pair in &other.pairs {
+            match self.value(&pair.0) {
+                Some(own) if other.accepts(pair, own) => {}
+                Some(_) => return None,
+                None => self.pairs.push(pair.clone()),
+            }
+        }
+        Some(self)
     }
 
     pub(crate) fn is_exact(&self) -> bool {

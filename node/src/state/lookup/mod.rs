@@ -173,6 +173,11 @@ impl State {
         })
     }
 
+    /// See `SocketUp::parent`.
+    pub(crate) fn parent_key(&self, namespace: &str) -> u64 {
+        self.sockets.parent(namespace)
+    }
+
     /// The namespaces that have sockets. A namespace stays in the list until the rows of its last
     /// sockets are removed.
     pub fn namespaces(&self) -> impl Iterator<Item = &Namespace> {

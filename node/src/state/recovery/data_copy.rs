@@ -1,7 +1,7 @@
 //! The replicated copy of a socket's `socket.data`, for a recovery after its node has failed.
 //!
 //! A recovery prefers the data of `SocketDetached`, and then the data at the old owner. Both are
-//! exact, while the copy can lag. `gateway/clients/data_copies.rs` keeps the copy current.
+//! exact, while the copy can lag. `server/socket/data_copies.rs` keeps the copy current.
 
 use std::sync::Arc;
 

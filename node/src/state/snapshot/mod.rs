@@ -27,8 +27,8 @@ use super::change::{Change, NodeUp, Owner};
 use super::nodes::{EndedIncarnation, Node, NodeStatus};
 use super::sessions::SessionTable;
 use super::sessions::row::SessionRow;
-use super::sockets::SocketScope;
 use super::sockets::loader::SocketLoader;
+use super::sockets::{SocketScope, SocketTable};
 use fields::{SESSIONS, SOCKETS, WINDOWS, decode_without, for_each_row};
 
 /// The format that a node writes at each feature level, so that every member can read it. A new
@@ -72,7 +72,7 @@ impl State {
             format: self.format(),
             index: self.index,
             nodes: self.nodes.iter().map(|(id, node)| encode_node(id, node)).collect(),
-            homes: scopes.keys().map(|scope| encode_scope(scope)).collect(),
+            homes: scopes.keys().map(|scope| encode_scope(scope, &self.sockets)).collect(),
             ..proto::Snapshot::default()
         };
         let counts = proto::Snapshot {
@@ -219,6 +219,7 @@ impl State {
             Ok(())
         })?;
         loader.finish(&mut self.sockets);
+        homes.iter().for_each(|home| self.sockets.set_parent(&home.namespace, home.parent));
         self.sessions = SessionTable::with_uses(uses);
         Ok(())
     }
@@ -232,8 +233,9 @@ impl State {
     }
 }
 
-fn encode_scope(scope: &SocketScope) -> proto::Home {
+fn encode_scope(scope: &SocketScope, sockets: &SocketTable) -> proto::Home {
     proto::Home {
+        parent: sockets.parent(&scope.namespace),
         namespace: scope.namespace.to_string(),
         node: scope.owner.node,
         incarnation: scope.owner.incarnation,

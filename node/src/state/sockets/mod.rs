@@ -67,6 +67,8 @@ struct NamespaceRow {
     /// Lets a target without rooms skip the sockets of other namespaces.
     members: RoomMembers,
     rooms: RoomTable,
+    /// See `SocketUp::parent`.
+    parent: u64,
 }
 
 impl SocketTable {
@@ -115,6 +117,18 @@ impl SocketTable {
             self.namespaces.remove(&row.scope.namespace);
         }
         Some(row)
+    }
+
+    pub(super) fn parent(&self, namespace: &str) -> u64 {
+        self.namespaces.get(namespace).map_or(0, |row| row.parent)
+    }
+
+    pub(super) fn set_parent(&mut self, namespace: &str, parent: u64) {
+        if self.parent(namespace) != parent
+            && let Some(row) = self.namespaces.get_mut(namespace)
+        {
+            Arc::make_mut(row).parent = parent;
+        }
     }
 
     /// A socket keeps its first user.

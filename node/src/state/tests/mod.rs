@@ -53,6 +53,7 @@ fn to(names: &[&str]) -> Target {
 
 fn socket_up(n: u8, namespace: &str, names: &[&str]) -> Change {
     Change::SocketUp(Box::new(SocketUp {
+        parent: 0,
         socket: socket(n),
         pid: Pid::from_bits([n; 15]),
         namespace: namespace.into(),

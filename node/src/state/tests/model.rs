@@ -579,6 +579,7 @@ fn a_change() -> impl Strategy<Value = Change> {
             |(socket, namespace, session, keep_session_ms, rooms)| {
                 let pid = Pid::from_bits(socket.to_bits());
                 Change::SocketUp(Box::new(SocketUp {
+                    parent: 0,
                     socket,
                     pid,
                     namespace,

@@ -3,6 +3,7 @@
 //! The type of a parameter decides whether the server injects it or the client sends it.
 //! `dialects/by_type.rs` explains how the compiler chooses.
 
+use std::any::Any;
 use std::fmt::Display;
 
 use serde::Serialize;
@@ -11,7 +12,7 @@ pub use super::function::Answer;
 use super::function::{Exported, NamedArguments, invalid_argument};
 use super::{ApiError, Exports};
 pub use crate::apps::dialects::by_type::{Answerable, Argument, Parameter, Returned};
-use crate::server::{Context, FromContext};
+use crate::server::{Context, Disclosure, FromContext};
 use crate::socketio::{Payload, from_element, to_payload};
 
 /// A call of an exported function.
@@ -68,9 +69,31 @@ impl<T> TakeSent<T> for Parameter<T> {
     }
 }
 
-/// Encodes the ack of a function that returns a `Result`. The client gets the text of an error.
-pub fn result<T: Serialize, E: Display>(returned: Result<T, E>) -> Result<Payload, ApiError> {
-    Returned(&returned).answer()
+/// Encodes the ack of a function that returns a `Result`.
+pub fn result<T: Serialize>(returned: Result<T, ApiError>) -> Result<Payload, ApiError> {
+    (&Returned(&returned?)).answer()
+}
+
+/// For a string that may borrow, so that its type cannot be looked up.
+pub trait FromBorrowedText {
+    fn api_error(&self) -> ApiError;
+}
+
+impl FromBorrowedText for &Returned<'_, &str> {
+    fn api_error(&self) -> ApiError {
+        ApiError::new(*self.0)
+    }
+}
+
+pub trait FromAnyError {
+    fn api_error(&self) -> ApiError;
+}
+
+impl<E: Display + 'static> FromAnyError for Returned<'_, E> {
+    fn api_error(&self) -> ApiError {
+        let own = (self.0 as &dyn Any).downcast_ref::<ApiError>().cloned();
+        own.unwrap_or_else(|| ApiError::of(self.0, Disclosure::of(self.0)))
+    }
 }
 
 /// Handles return types that are a `Result` behind an alias, which the macro cannot recognize.
@@ -78,11 +101,11 @@ pub trait AnswerResult {
     fn answer(&self) -> Result<Payload, ApiError>;
 }
 
-impl<T: Serialize, E: Display> AnswerResult for Returned<'_, Result<T, E>> {
+impl<T: Serialize, E: Display + 'static> AnswerResult for Returned<'_, Result<T, E>> {
     fn answer(&self) -> Result<Payload, ApiError> {
         match self.0 {
             Ok(value) => (&Returned(value)).answer(),
-            Err(error) => Err(ApiError::new(error.to_string())),
+            Err(error) => Err(Returned(error).api_error()),
         }
     }
 }

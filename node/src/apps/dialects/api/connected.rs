@@ -226,7 +226,9 @@ impl FallbackEvent {
         let payload = answer.or_else(|error| {
             // The message of a refusal may quote the client's data.
             let refusal = "the function is unknown, or the arguments do not fit";
-            let problem = EventProblem::Failed(if is_refused { refusal } else { &error.message });
+            let cause =
+                error.hidden.as_ref().map_or(&*error.message, |it| it.report(socket, &name));
+            let problem = EventProblem::Failed(if is_refused { refusal } else { cause });
             // A client's mistake is no failure of a handler.
             let report = if is_refused { Socket::tell_watchers } else { Socket::report };
             report(socket, Activity::EventProblem(&name, problem));

@@ -15,28 +15,37 @@ use serde_json::value::RawValue;
 use tracing::error;
 
 use super::api_macro::Call;
-use crate::server::{Context, FromContext};
+use crate::apps::dialects::hidden_cause::HiddenCause;
+use crate::server::{Context, Disclosure, FromContext};
 use crate::socketio::{
     Payload, argument_number, explain_argument, from_ack, from_element, to_payload,
 };
 use crate::state::SocketId;
 
-/// The error of an exported function. The client gets `{message}`. Every [`std::error::Error`] can
-/// be converted to this type.
+/// The error of an exported function. The client gets `{message}`.
+///
+/// `?` converts every [`std::error::Error`]. Unless that is a type of this library, the message is
+/// `internal server error`, and the log has the cause. After a temporary failure, no ack is sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiError {
     pub message: String,
+    pub(super) hidden: Option<HiddenCause>,
 }
 
 impl ApiError {
     pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into() }
+        Self { message: message.into(), hidden: None }
+    }
+
+    pub(super) fn of(error: &(impl fmt::Display + 'static), disclosure: Disclosure) -> Self {
+        let (message, hidden) = HiddenCause::split(error, disclosure);
+        Self { message, hidden }
     }
 }
 
-impl<E: std::error::Error> From<E> for ApiError {
+impl<E: std::error::Error + 'static> From<E> for ApiError {
     fn from(error: E) -> Self {
-        Self::new(error.to_string())
+        Self::of(&error, Disclosure::of_boxed(&error))
     }
 }
 
@@ -82,7 +91,7 @@ impl ArgumentForm {
                     let number = argument_number(&error).unwrap_or(1);
                     match names.get(number.saturating_sub(1)) {
                         Some(name) => invalid_argument(named, name, &error),
-                        None => error.into(),
+                        None => ApiError::new(error.to_string()),
                     }
                 })
             }
@@ -178,7 +187,7 @@ pub(super) type NamedArguments<'a> = HashMap<String, &'a RawValue>;
 fn named(payload: &Payload) -> Result<NamedArguments<'_>, ApiError> {
     let first = payload.args().next().filter(|first| first.starts_with('{'));
     let first = first.ok_or_else(|| ApiError::new("the arguments are missing"))?;
-    Ok(serde_json::from_str(first)?)
+    serde_json::from_str(first).map_err(|error| ApiError::new(error.to_string()))
 }
 
 /// Writes the values in the order of `names`, separated by commas. A missing value is `null`. The

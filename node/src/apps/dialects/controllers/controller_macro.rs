@@ -15,7 +15,7 @@ pub use inventory;
 pub use super::controller::{Created, Invoked};
 use super::{Arguments, Call, Error, Inject, Output};
 pub use crate::apps::dialects::by_type::{Answerable, Argument, Parameter, Returned};
-use crate::server::ExtractError;
+use crate::server::{Disclosure, ExtractError};
 
 pub trait TakeInjected<T> {
     fn take(&self, call: &Call<'_>, arguments: &mut Arguments<'_>) -> Result<T, Error>;
@@ -75,6 +75,12 @@ where
     }
 }
 
+impl<T: Serialize> FromErrorObject for &&&Returned<'_, Result<T, Error>> {
+    fn output(&self) -> Result<Output, Error> {
+        Output::new(self.0.as_ref().map_err(Error::clone)?)
+    }
+}
+
 /// For an error that implements `Serialize`: the ack has the serialized error.
 pub trait FromSerializedError {
     fn output(&self) -> Result<Output, Error>;
@@ -89,16 +95,16 @@ impl<T: Serialize, E: Serialize> FromSerializedError for &&Returned<'_, Result<T
     }
 }
 
-/// For an error that implements only `Display`: its text becomes the message.
+/// For an error that implements only `Display`.
 pub trait FromDisplayedError {
     fn output(&self) -> Result<Output, Error>;
 }
 
-impl<T: Serialize, E: Display> FromDisplayedError for &Returned<'_, Result<T, E>> {
+impl<T: Serialize, E: Display + 'static> FromDisplayedError for &Returned<'_, Result<T, E>> {
     fn output(&self) -> Result<Output, Error> {
         match self.0 {
             Ok(value) => Output::new(value),
-            Err(error) => Err(Error::new(error.to_string())),
+            Err(error) => Err(Error::of(error, Disclosure::of(error))),
         }
     }
 }

@@ -5,16 +5,17 @@ use std::fmt;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::server::ExtractError;
+use crate::apps::dialects::hidden_cause::HiddenCause;
+use crate::server::{Disclosure, ExtractError, INTERNAL_ERROR};
 use crate::socketio::explain_arguments;
 
 /// The error of a handler. The client gets it as an object: `{"message", "code"?, …}`.
 ///
-/// The operator `?` converts every [`std::error::Error`] to this type, and its text becomes the
-/// message. Map an error first if clients must not see its text.
+/// `?` converts every [`std::error::Error`]. Unless that is a type of this library, the message is
+/// `internal server error`, and the log has the cause. After a temporary failure, no ack is sent.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(transparent)]
-pub struct Error(Map<String, Value>);
+pub struct Error(Map<String, Value>, #[serde(skip)] pub(super) Option<Box<HiddenCause>>);
 
 impl Error {
     /// The code for a missing argument, and for an argument of the wrong type.
@@ -31,7 +32,7 @@ impl Error {
     pub const TIMEOUT: &'static str = "TIMEOUT";
 
     pub fn new(message: impl Into<String>) -> Self {
-        Self(Map::new()).with("message", message.into())
+        Self(Map::new(), None).with("message", message.into())
     }
 
     /// Sets the property `code`, by which clients can distinguish errors.
@@ -49,8 +50,8 @@ impl Error {
     /// message.
     pub fn from_serialize(error: &(impl Serialize + ?Sized)) -> Self {
         match serde_json::to_value(error) {
-            Ok(Value::Object(properties)) => Self(properties),
-            Ok(Value::Null) => Self(Map::new()),
+            Ok(Value::Object(properties)) => Self(properties, None),
+            Ok(Value::Null) => Self(Map::new(), None),
             Ok(Value::String(message)) => Self::new(message),
             Ok(other) => Self::new(other.to_string()),
             Err(error) => Self::new(error.to_string()).with_code(Self::INTERNAL),
@@ -79,7 +80,14 @@ impl Error {
     }
 
     pub(super) fn internal() -> Self {
-        Self::new("internal server error").with_code(Self::INTERNAL)
+        Self::new(INTERNAL_ERROR).with_code(Self::INTERNAL)
+    }
+
+    pub(super) fn of(error: &impl fmt::Display, disclosure: Disclosure) -> Self {
+        match HiddenCause::split(error, disclosure) {
+            (message, None) => Self::new(message),
+            (_, Some(hidden)) => Self(Self::internal().0, Some(hidden.into())),
+        }
     }
 
     pub(super) fn invalid_argument(message: String) -> Self {
@@ -104,9 +112,9 @@ impl Error {
 
 // Because of this implementation, `Error` cannot implement `std::error::Error`: it would conflict
 // with `impl<T> From<T> for T`.
-impl<E: std::error::Error> From<E> for Error {
+impl<E: std::error::Error + 'static> From<E> for Error {
     fn from(error: E) -> Self {
-        Self::new(error.to_string())
+        Self::of(&error, Disclosure::of_boxed(&error))
     }
 }
 
@@ -148,9 +156,9 @@ mod tests {
     }
 
     #[test]
-    fn text_of_a_standard_error_becomes_the_message() {
+    fn client_does_not_get_the_text_of_a_standard_error() {
         let parse = || -> Result<u8, Error> { Ok("x".parse::<u8>()?) };
         let error = parse().unwrap_err();
-        assert_eq!(json(&error), json!({"message": "invalid digit found in string"}));
+        assert_eq!(json(&error), json!({"message": "internal server error", "code": "INTERNAL"}));
     }
 }

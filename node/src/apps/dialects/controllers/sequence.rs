@@ -180,10 +180,12 @@ impl Invocation {
             error!(socket = %socket.id(), controller, method, "handler panicked");
             Err(Error::internal())
         });
+        let hidden = result.as_ref().err().and_then(|error| error.1.as_deref());
+        let cause = hidden.map(|hidden| hidden.report(&socket, method));
         if let (Err(error), Occurrence::Event { name, .. }) = (&result, &occurrence) {
             let problem = match error.code() {
                 Some(Error::INVALID_ARGUMENT) => EventProblem::BAD_ARGUMENTS,
-                _ => EventProblem::Failed(error.message().unwrap_or_default()),
+                _ => EventProblem::Failed(cause.or_else(|| error.message()).unwrap_or_default()),
             };
             socket.report(Activity::EventProblem(name, problem));
         }

@@ -19,7 +19,8 @@ use crate::errors::WithCauses;
 use crate::limits::WarningLimit;
 use crate::metrics;
 use crate::server::{
-    Ack, Context, ExtractError, FromContext, HandshakeDetails, Occasion, Session, Socket,
+    Ack, Context, Disclosure, ExtractError, FromContext, HandshakeDetails, Occasion, Session,
+    Socket, withhold_ack,
 };
 use crate::socketio::{Payload, Raw, explain_argument, from_element, to_payload};
 use crate::state::SessionId;
@@ -279,14 +280,19 @@ impl Request {
                 debug!(sid, socket, ?route, error = WithCauses(failed).to_string(), "route failed")
             }
         }
+        let disclosure = failed.disclosure();
+        let message = disclosure.message(&message);
         match &self.inner.source {
             RequestSource::Socket { ack, .. } => {
                 if let Some(ack) = take(ack) {
-                    let answer = to_payload(None, &ErrorBody::new(&message));
+                    if disclosure == Disclosure::Temporary {
+                        withhold_ack();
+                    }
+                    let answer = to_payload(None, &ErrorBody::new(message));
                     ack.send_payload(&answer.expect("text is JSON"));
                 }
             }
-            RequestSource::Http(call) => call.fail(failed.status(), &message),
+            RequestSource::Http(call) => call.fail(failed.status(), message),
         }
     }
 }

@@ -7,7 +7,7 @@ use http::StatusCode;
 use serde::Serialize;
 
 use crate::errors::write_with_causes;
-use crate::server::{EmitError, SessionError};
+use crate::server::{Disclosure, EmitError, SessionError};
 
 /// The number of times that a request may be forwarded. It stops routes that forward to each
 /// other.
@@ -19,6 +19,7 @@ pub(super) const MAX_FORWARDS: u8 = 16;
 /// The node logs an error of the application at `warn`, and data that does not fit at `debug`. It
 /// logs a panic at `error`, and the client gets `internal error`.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum RouteError {
     /// The route could not decode the client's data. The HTTP status is 400.
     #[error(transparent)]
@@ -51,7 +52,8 @@ pub enum RouteError {
     /// stderr.
     #[error("internal error")]
     Panicked,
-    /// An error of the application. The client gets its text.
+    /// An error of the application. The client gets `internal server error`, unless it is a string
+    /// or a type of this library.
     #[error(transparent)]
     Failed(Box<dyn Error + Send + Sync>),
 }
@@ -60,6 +62,15 @@ impl RouteError {
     /// Creates an error of the application. The client gets `message`.
     pub fn new(message: impl Into<String>) -> Self {
         Self::Failed(message.into().into())
+    }
+
+    pub(super) fn disclosure(&self) -> Disclosure {
+        match self {
+            Self::Emit(error) => Disclosure::of(error),
+            Self::Session(error) => Disclosure::of(error),
+            Self::Failed(error) => Disclosure::of(error),
+            _ => Disclosure::Shown,
+        }
     }
 
     /// Returns the status of the HTTP response.

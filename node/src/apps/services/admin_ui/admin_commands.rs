@@ -65,7 +65,7 @@ fn select(
     room: Option<String>,
 ) -> Result<Operator, CommandError> {
     let io = admin.io();
-    if !may_open(&io, namespace) {
+    if !exists(&io, namespace) {
         return Err(CommandError::UnknownNamespace);
     }
     info!(socket = %admin.id(), command, namespace, room, "an admin changes sockets");
@@ -76,8 +76,7 @@ fn select(
     })
 }
 
-/// Whether the namespace exists, or is a dynamic one that only other nodes have. Any other name
-/// would become a namespace to which clients can connect.
-fn may_open(io: &Io, namespace: &str) -> bool {
-    io.has_namespace(namespace) || io.parents().iter().any(|parent| parent.matches(namespace))
+/// Whether the namespace exists here, or has sockets at other nodes.
+fn exists(io: &Io, namespace: &str) -> bool {
+    io.has_namespace(namespace) || io.cluster().view().namespaces().any(|name| name == namespace)
 }

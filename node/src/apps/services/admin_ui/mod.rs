@@ -65,7 +65,9 @@ const COMMANDS: [&str; 7] =
 /// Registers the namespace for admins, and the hooks that observe all other namespaces. Call it
 /// after the application has registered its namespaces. The page shows `node_name`.
 pub fn register(io: &Io, config: &AdminUiConfig, node_name: &str) {
-    let admins = io.of_mode(NAMESPACE, DeliveryMode::Direct);
+    let is_declared = io.has_namespace(NAMESPACE);
+    let admins =
+        if is_declared { io.of(NAMESPACE) } else { io.of_mode(NAMESPACE, DeliveryMode::Direct) };
     let recorder = Arc::new(Recorder::new(config.mode, node_name));
     let admin_connected = Arc::new(Notify::new());
     admit_admins(&admins, config, admin_connected.clone());

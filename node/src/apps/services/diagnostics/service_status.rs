@@ -63,7 +63,7 @@ struct NodeServices {
     findings: Vec<Finding>,
     /// How long the oldest event has waited for the webhook, if that is too long.
     webhook_backlog_seconds: Option<u64>,
-    /// About the machine, the tables that are not replicated, slow peers, and dropped copies of data.
+    /// About the machine, dropped copies of data, the tables that are not replicated, and slow peers.
     table_warnings: Vec<String>,
 }
 
@@ -164,7 +164,6 @@ impl ServiceMonitor {
                 (self.machine_warnings)(&self.node_name),
                 self.table_warnings(|usage| !usage.is_replicated()),
                 self.cluster.lag_warnings(&self.node_name),
-                self.gateway.iter().flat_map(|it| it.copy_warnings(&self.node_name)).collect(),
             ]
             .concat(),
         }

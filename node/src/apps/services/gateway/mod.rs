@@ -35,11 +35,12 @@
 //! | a worker that moves to another node | | `move_requests.rs`, `link_moves.rs` |
 //! | `disconnect` before `connection` | `server_hooks.rs` starts the wait, `routing/end_order.rs` decides, `awaited_ends.rs` asks | `end_queries.rs`, `agent_claims.rs` |
 //! | the order of a worker's emits | | `incoming.rs`, `cores/action_order.rs`, `previous_link.rs` |
-//! | the copy of `socket.data` that outlives a node | `data_copies.rs` | `data_with_rooms.rs` |
+//! | the copy of `socket.data` that outlives a node | | `data_with_rooms.rs` |
 //! | why an event was dropped | `dropped_events.rs` | |
 //!
 //! Outside the gateway, `server/connection/connect.rs` and `adapter/recovery/recover_socket.rs` write
 //! a socket's first copy of `socket.data`. The latter also restores the copy at a recovery.
+//! `server/socket/data_copies.rs` keeps it current.
 //!
 //! `report.rs` says why events wait.
 
@@ -233,7 +234,6 @@ impl Gateway {
             io.cluster().spawn(gateway.clone().place_connections());
         }
         io.cluster().spawn(gateway.clone().query_ends());
-        io.cluster().spawn(gateway.clone().copy_data());
         io.cluster().spawn(gateway.clone().watch_workers());
         io.cluster().spawn(gateway.clone().watch_broken_channels());
         io.cluster().spawn(gateway.clone().report_outboxes());

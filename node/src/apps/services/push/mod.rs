@@ -4,6 +4,7 @@
 //! - `call_error`, `fields`, `calls`: read the body of a call. No I/O
 //! - `permissions`: what a key may do
 //! - `writes`, `reads`, `counts`, `socket_pages`: carry a call out
+//! - `rust_tokens`: `token` and `revoke` as methods of `Io`
 //! - `push_port`, `body_reader`: HTTP, keys and limits
 //! - `push_clients`: the application `push`, for a cluster without handlers or workers
 //! - `room_requests`: the `join` and `leave` of its clients
@@ -25,6 +26,7 @@ mod reads;
 mod recent_counts;
 mod revocations;
 mod room_requests;
+mod rust_tokens;
 mod socket_pages;
 #[cfg(test)]
 mod tests;

@@ -91,8 +91,7 @@ impl Push {
         claims: Map<String, Value>,
         lifetime: Duration,
     ) -> Result<Answer, CallError> {
-        let tokens =
-            self.io.tokens().ok_or_else(|| CallError::bad("this node has no section [auth]"))?;
+        let tokens = super::revocations::tokens_of(&self.io)?;
         // A token is valid in all these namespaces.
         tokens.namespaces().iter().try_for_each(|name| caller.check(Scope::Token, name))?;
         let token = tokens.sign(claims, lifetime).map_err(CallError::bad)?;

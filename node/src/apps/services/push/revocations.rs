@@ -1,9 +1,13 @@
 //! Prepares the calls of `revoke`: their time, and room in the tables.
 
+use bytestring::ByteString;
+
 use super::Push;
 use super::call_error::CallError;
 use super::calls::{Recipients, Write};
+use crate::auth::Tokens;
 use crate::metrics::push_metrics::ErrorCode;
+use crate::server::Io;
 use crate::state::{Change, LoginHash, MAX_REVOCATIONS, State, UserHash, user_hash};
 
 /// The rows that a call writes.
@@ -48,32 +52,43 @@ impl Push {
             None => 0,
         }
     }
+}
 
-    /// Fails if a table stays full without the revocations that this node does not need.
-    pub(super) async fn make_room_for_revocations(
-        &self,
-        changes: &[Change],
-    ) -> Result<(), CallError> {
-        let rows = Rows::of(changes);
-        let revokes = !rows.users.is_empty() || !rows.logins.is_empty();
-        let Some(tokens) = self.io.tokens().filter(|_| revokes) else { return Ok(()) };
-        let cluster = self.io.cluster();
-        let mut can_shrink = true;
-        while let Some(entries) = cluster.raft().read_state(|state| rows.full_table(state)) {
-            if !can_shrink {
-                let first = if cluster.raft().allows_expiry() {
-                    ""
-                } else {
-                    "wait five minutes, because a clock has jumped, and "
-                };
-                let problem = format!(
-                    "the cluster has revocations of {MAX_REVOCATIONS} {entries}; {first}set \
+pub(super) fn tokens_of(io: &Io) -> Result<&Tokens, CallError> {
+    Ok(io.tokens().ok_or_else(|| CallError::bad("this node has no section [auth]"))?)
+}
+
+pub(super) fn change(
+    io: &Io,
+    user: ByteString,
+    login: Option<&str>,
+    before_ms: u64,
+) -> Result<Change, CallError> {
+    let revoke = tokens_of(io)?.revocation(user, login, before_ms);
+    Ok(Change::Revoke(Box::new(revoke.map_err(|problem| CallError::bad(problem).within("login"))?)))
+}
+
+/// Fails if a table stays full without the revocations that this node does not need.
+pub(super) async fn make_room(io: &Io, changes: &[Change]) -> Result<(), CallError> {
+    let rows = Rows::of(changes);
+    let revokes = !rows.users.is_empty() || !rows.logins.is_empty();
+    let Some(tokens) = io.tokens().filter(|_| revokes) else { return Ok(()) };
+    let cluster = io.cluster();
+    let mut can_shrink = true;
+    while let Some(entries) = cluster.raft().read_state(|state| rows.full_table(state)) {
+        if !can_shrink {
+            let first = if cluster.raft().allows_expiry() {
+                ""
+            } else {
+                "wait five minutes, because a clock has jumped, and "
+            };
+            let problem = format!(
+                "the cluster has revocations of {MAX_REVOCATIONS} {entries}; {first}set \
                      auth.max_lifetime, or lower it: a revocation ends a minute after that time"
-                );
-                return Err(CallError::new(ErrorCode::TooManyRevocations, problem));
-            }
-            can_shrink = tokens.end_old_revocations(cluster).await?;
+            );
+            return Err(CallError::new(ErrorCode::TooManyRevocations, problem));
         }
-        Ok(())
+        can_shrink = tokens.end_old_revocations(cluster).await?;
     }
+    Ok(())
 }

@@ -5,6 +5,7 @@
 
 use super::call_error::CallError;
 use super::calls::{Recipients, Write};
+use super::revocations;
 use super::{Answer, FailedJoin, Push};
 use crate::adapter::{EmitFlags, EmitOutcome, FinishEmit};
 use crate::apps::services::presence;
@@ -84,7 +85,7 @@ impl Push {
         if let Some(once) = once {
             changes.insert(0, Change::Once(once));
         }
-        self.make_room_for_revocations(&changes).await?;
+        revocations::make_room(&self.io, &changes).await?;
         let observed = self.begin_emits(&changes);
         let mut receipts = raft.proposals().enqueue_all(changes)?.into_iter();
         if let Some(once) = once
@@ -186,14 +187,8 @@ impl Push {
         revoked_before_ms: u64,
     ) -> Result<Option<Change>, CallError> {
         if let Write::Revoke { user, login } = write {
-            let tokens = self
-                .io
-                .tokens()
-                .ok_or_else(|| CallError::bad("this node has no section [auth]"))?;
-            let revoke = tokens
-                .revocation(user, login.as_deref(), revoked_before_ms)
-                .map_err(|problem| CallError::bad(problem).within("login"))?;
-            return Ok(Some(Change::Revoke(Box::new(revoke))));
+            return revocations::change(&self.io, user, login.as_deref(), revoked_before_ms)
+                .map(Some);
         }
         if let Write::Emit { is_volatile, .. } = write
             && (is_volatile || self.is_direct(&namespace))

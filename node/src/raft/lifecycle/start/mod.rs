@@ -171,6 +171,7 @@ async fn build(
         too_old_logged: Once::new(),
         old_members_logged: Once::new(),
         resigned_term: AtomicU64::new(0),
+        handed_over_term: AtomicU64::new(u64::MAX),
         cluster: options.cluster,
         settings: options.raft,
         stall_grace,

@@ -246,6 +246,7 @@ impl HealthCheck<'_> {
         // The end of an earlier pause would also end the new one.
         self.transfer = None;
         self.transfer = Some((CampaignPause::begin(&self.shared.consensus), Instant::now()));
+        self.shared.note_handover();
         // This fails only if consensus has ended.
         let _ = self.shared.consensus.trigger().transfer_leader(successor).await;
     }

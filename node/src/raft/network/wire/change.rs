@@ -434,6 +434,7 @@ fn socket_up_to_wire(up: &SocketUp) -> proto::SocketUp {
         session: id_to_wire(up.session.as_str()),
         rooms: texts_to_wire(&up.rooms),
         keep_session_ms: up.keep_session_ms,
+        parent: up.parent,
         recovery: up.recovery.map(|terms| proto::RecoveryTerms {
             max_age_ms: terms.max_age_ms,
             max_bytes: terms.max_bytes,
@@ -443,6 +444,7 @@ fn socket_up_to_wire(up: &SocketUp) -> proto::SocketUp {
 
 fn socket_up_from_wire(up: proto::SocketUp) -> Result<Box<SocketUp>, WireError> {
     Ok(Box::new(SocketUp {
+        parent: up.parent,
         socket: socket_id(&up.socket)?,
         pid: pid(&up.pid)?,
         namespace: text(up.namespace)?,
@@ -653,6 +655,7 @@ pub(super) mod tests {
             Change::NodeDraining,
             Change::NodeDown { node: 1, incarnation: 2 },
             Change::SocketUp(Box::new(SocketUp {
+                parent: 0,
                 socket,
                 pid: Pid::random(),
                 namespace: namespace.clone(),
@@ -662,6 +665,7 @@ pub(super) mod tests {
                 recovery: Some(RecoveryTerms { max_age_ms: 1, max_bytes: 2 }),
             })),
             Change::SharedSocketUp(Box::new(SocketUp {
+                parent: u64::MAX,
                 socket,
                 pid: Pid::random(),
                 namespace: namespace.clone(),

@@ -53,7 +53,8 @@ fn variable_bytes(change: &Change) -> usize {
             NewData::Dropped => 0,
         },
         Change::SocketUp(up) | Change::SharedSocketUp(up) => {
-            text(&up.namespace) + texts(&up.rooms) + up.recovery.map_or(0, |_| TERMS_BYTES)
+            let parent = if up.parent == 0 { 0 } else { field(size_of::<u64>()) };
+            text(&up.namespace) + texts(&up.rooms) + up.recovery.map_or(0, |_| TERMS_BYTES) + parent
         }
         Change::SocketClaim(claim) => text(&claim.namespace),
         Change::WindowExpired { namespace } => text(namespace),

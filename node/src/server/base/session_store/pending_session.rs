@@ -19,8 +19,9 @@ use tokio::sync::oneshot;
 use super::session_results::Reading;
 use super::sessions::SessionRef;
 use crate::errors::ErrorKind;
-use crate::raft::{ChangeResult, Receipt};
+use crate::raft::{ChangeResult, Receipt, Waiter};
 use crate::server::base::error::{Cause, Error};
+use crate::server::base::handler_calls::log_unawaited;
 use crate::state::{Change, NodeId, Outcome, SessionId, next_revision};
 
 /// How often a write is tried before it fails with [`ErrorKind::SessionContended`].
@@ -34,7 +35,24 @@ pub(in crate::server) type Object = Arc<Map<String, Value>>;
 
 type BoxChange = Box<dyn FnMut(&mut Map<String, Value>) + Send>;
 
-pub(in crate::server) type Done = oneshot::Sender<Result<(), Error>>;
+/// Reports the outcome of a write to its caller.
+pub(in crate::server) struct Done {
+    pub(in crate::server) result: oneshot::Sender<Result<(), Error>>,
+    /// Gets the answer to the first proposal, at its place in the log. An ack waits for this one,
+    /// because `result` can come after a later disconnect.
+    pub(in crate::server) first_answer: Option<Waiter>,
+}
+
+impl Done {
+    pub(in crate::server) fn send(self, result: Result<(), Error>) {
+        if let Some(waiter) = self.first_answer {
+            waiter.resolve(result.as_ref().map(|()| Outcome::Applied).map_err(Error::kind));
+        }
+        if let Err(Err(error)) = self.result.send(result) {
+            log_unawaited(&error);
+        }
+    }
+}
 
 /// How a write changes the object of a session.
 pub(in crate::server) enum Edit {
@@ -81,6 +99,21 @@ impl Write {
         Self { edit, session_ref, receipt: None, tries: 0, done }
     }
 
+    /// Returns the waiter for the next proposal of this write.
+    pub(super) fn new_waiter(&mut self) -> Waiter {
+        let (waiter, receipt) = Receipt::pending();
+        self.receipt = Some(receipt);
+        let Some(first_answer) = self.done.first_answer.take() else { return waiter };
+        let is_repeated = matches!(self.edit, Edit::Change(_));
+        waiter.before_result(move |answer| {
+            first_answer.resolve(match answer {
+                Ok(Outcome::Conflict { .. }) if !is_repeated => Err(ErrorKind::SessionConflict),
+                Ok(Outcome::UnreadableSession { .. }) => Err(ErrorKind::SessionTooDeep),
+                answer => answer.clone(),
+            });
+        })
+    }
+
     /// Applies the write to an object with this revision. The revision is 0 if the session does
     /// not exist.
     pub(super) fn apply(
@@ -120,8 +153,7 @@ impl Write {
         if let (Ok(()), Some(session_ref)) = (&result, &self.session_ref) {
             session_ref.set_created();
         }
-        // The application may have dropped the update.
-        let _ = self.done.send(result);
+        self.done.send(result);
         self.edit
     }
 }
@@ -252,7 +284,8 @@ mod tests {
         let mut pending = PendingSession::new(1, Object::default());
         let mut updates = Vec::new();
         for _ in 0..writes {
-            let (done, updated) = oneshot::channel();
+            let (result, updated) = oneshot::channel();
+            let done = Done { result, first_answer: None };
             let edit = Edit::Change(Box::new(|_| panic!("the write was repeated")));
             let write = Write { edit, session_ref: None, receipt: None, tries: 0, done };
             pending.writes.push_back(write);
@@ -305,7 +338,7 @@ mod tests {
 
     #[test]
     fn write_that_is_too_large_is_refused() {
-        let (done, _updated) = oneshot::channel();
+        let done = Done { result: oneshot::channel().0, first_answer: None };
         let edit = Edit::Change(Box::new(|object| {
             object.insert("a".to_owned(), "x".repeat(100).into());
         }));
@@ -323,7 +356,8 @@ mod tests {
         let id = SessionId::random();
         let session_ref = Arc::new(SessionRef::new(id, Duration::from_secs(1), true));
         let edit = Edit::Change(Box::new(|_| {}));
-        let mut write = Write::new(edit, Some(session_ref), oneshot::channel().0);
+        let done = Done { result: oneshot::channel().0, first_answer: None };
+        let mut write = Write::new(edit, Some(session_ref), done);
         let value = write.apply(&pending.object, pending.revision, 100).unwrap();
         let changes = pending.advance(id, NODE, salt, value, &write);
         let Change::SessionPut { expected, .. } = changes.put else { panic!("not a write") };

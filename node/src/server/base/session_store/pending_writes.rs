@@ -231,6 +231,6 @@ fn propose(
         // If this change fails, so does the write.
         let _ = raft.proposals().enqueue_without_receipt(create);
     }
-    write.receipt = Some(raft.proposals().enqueue(changes.put));
+    raft.proposals().enqueue_with(changes.put, write.new_waiter());
     pending.writes.push_back(write);
 }

@@ -16,23 +16,20 @@ pub struct Reading {
 }
 
 /// Why a call on a session failed. After [`ProposeError::Timeout`], the change may still take
-/// effect. Where a variant has several causes,
-/// [`SessionUpdate::detailed`](crate::server::SessionUpdate::detailed) tells them apart.
+/// effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum SessionError {
     /// The cluster did not commit the change: see [`EmitError`](crate::server::EmitError).
-    /// `Timeout` can also mean that the node has stopped, or that the function of
-    /// `Session::update` panicked when it ran again. `Overloaded` can also mean that all sessions
-    /// together have reached `session.max_total_bytes`.
+    /// `Timeout` can also mean that the node has stopped.
     #[error(transparent)]
     Propose(#[from] ProposeError),
     /// `Session::update` gave up after 1,000 tries, because others wrote to the session first
     /// each time.
     #[error("too many others write to the session")]
     Contended,
-    /// The object is nested too deeply, or the value for `Session::set` cannot be written as
-    /// JSON.
-    #[error("the session is nested too deep, or the value cannot be written as JSON")]
+    /// The object is nested too deeply.
+    #[error("the session is nested too deep")]
     TooDeep,
     /// The object is longer than `session.max_bytes` as JSON text.
     #[error("the session would be {bytes} bytes long, and may be {max_bytes}")]
@@ -47,6 +44,9 @@ pub enum SessionError {
     /// `Session::regenerate` needs the setting `session.sources`.
     #[error("sessions are of one connection each")]
     OfConnection,
+    /// A cause without a variant of its own, such as [`ErrorKind::Panicked`].
+    #[error(transparent)]
+    Other(ErrorKind),
 }
 
 impl SessionError {
@@ -60,6 +60,19 @@ impl SessionError {
             Self::Conflict { .. } => "Conflict",
             Self::Over => "Over",
             Self::OfConnection => "OfConnection",
+            Self::Other(kind) => kind.as_str(),
+        }
+    }
+
+    pub(in crate::server) fn kind(&self) -> ErrorKind {
+        match *self {
+            Self::Propose(error) => error.kind(),
+            Self::Contended => ErrorKind::SessionContended,
+            Self::TooDeep => ErrorKind::SessionTooDeep,
+            Self::TooLarge { .. } => ErrorKind::SessionTooLarge,
+            Self::Conflict { .. } => ErrorKind::SessionConflict,
+            Self::Over | Self::OfConnection => ErrorKind::SessionOver,
+            Self::Other(kind) => kind,
         }
     }
 
@@ -68,10 +81,11 @@ impl SessionError {
         match error.0 {
             Cause::SessionTooLarge { bytes, max_bytes } => Self::TooLarge { bytes, max_bytes },
             Cause::SessionConflict { read, found } => Self::Conflict { read, found },
-            Cause::Encode(_) | Cause::Kind(ErrorKind::SessionTooDeep) => Self::TooDeep,
+            Cause::Kind(ErrorKind::SessionTooDeep) => Self::TooDeep,
             Cause::Kind(ErrorKind::SessionContended) => Self::Contended,
             Cause::Kind(ErrorKind::SessionOver) => Self::Over,
-            _ => Self::Propose(ProposeError::of_kind(error.kind())),
+            _ => ProposeError::of_kind(error.kind())
+                .map_or_else(|| Self::Other(error.kind()), Self::Propose),
         }
     }
 }

@@ -135,7 +135,8 @@ impl<C: Controller> Instance<C> {
         let (sid, socket) = (&self.socket.handshake().sid, self.socket.id());
         debug!(%sid, %socket, controller = C::NAME, %error, "connect handler failed");
         // These handlers often check a token, and their error disconnects the client.
-        self.socket.report_failed_late_login(error.message().unwrap_or_default());
+        let cause = error.1.as_ref().map(|hidden| hidden.report(&self.socket, C::NAME));
+        self.socket.report_failed_late_login(cause.or_else(|| error.message()).unwrap_or_default());
         let waited = mem::replace(&mut *self.phase(), InstancePhase::Ended);
         drop(waited);
         self.socket.emit(EXCEPTION, error);

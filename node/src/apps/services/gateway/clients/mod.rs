@@ -7,7 +7,6 @@
 mod awaited_ends;
 mod balancer_retries;
 mod checking_worker;
-mod data_copies;
 mod dropped_events;
 mod ended_addresses;
 mod handshake_check;

@@ -1,9 +1,8 @@
 //! Runs the router under the gateway's lock, and performs its actions before the lock is released.
 
-use std::collections::BTreeMap;
 use std::mem::take;
 use std::ops::Deref;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 
 use tokio::sync::{Notify, oneshot, watch};
@@ -30,7 +29,6 @@ pub(crate) struct Signals {
     pub(super) awaits_active_worker: AtomicBool,
     pub(super) failover_ended: Notify,
     pub(super) outbox_watched: Notify,
-    pub(super) data_changed: Notify,
     pub(super) end_query_due: Notify,
     pub(super) channel_check_due: Notify,
     /// The workers have ended the sockets of all silent nodes.
@@ -43,15 +41,6 @@ pub(super) struct DrainSignal {
     pub(super) socket: SocketNumber,
     pub(super) drains: watch::Receiver<()>,
     pub(super) end_of_watch: oneshot::Receiver<()>,
-}
-
-/// A socket whose `socket.data` may differ from its replicated copy.
-pub(super) struct ChangedData {
-    pub(super) socket: Socket,
-    /// The worker has newer data than the socket.
-    pub(super) is_unsaved: bool,
-    /// See `CopyData::read_at`.
-    pub(super) read_at: u64,
 }
 
 /// The router, and the real objects behind its numbers. Queries reach the router through `Deref`.
@@ -69,10 +58,6 @@ pub(crate) struct RouterShell {
     ack_diversions: FastMap<WorkerId, AckDiversion>,
     /// The task in `outbox_reports.rs` takes these.
     pub(super) new_drain_signals: Vec<DrainSignal>,
-    /// The task in `data_copies.rs` takes these.
-    pub(super) changed_data: FastMap<SocketNumber, ChangedData>,
-    /// How many sockets have no copy of their data, for each cure. `copy_data` updates this.
-    pub(super) dropped_copies: BTreeMap<&'static str, usize>,
 }
 
 impl Deref for RouterShell {
@@ -101,8 +86,6 @@ impl RouterShell {
             wakers: FastMap::default(),
             ack_diversions: FastMap::default(),
             new_drain_signals: Vec::new(),
-            changed_data: FastMap::default(),
-            dropped_copies: BTreeMap::new(),
         }
     }
 
@@ -210,15 +193,10 @@ impl RouterShell {
         socket.adapter().note_new_data(socket.recipient(), is_unsaved);
     }
 
-    fn note_changed_data(&mut self, number: SocketNumber, is_unsaved: bool) {
-        let Some(handle) = self.sockets.get(&number).filter(|it| it.copies_data) else { return };
-        let socket = handle.socket.clone();
-        socket.recipient().copies_data.store(true, Ordering::Release);
-        if self.changed_data.is_empty() {
-            self.signals.data_changed.notify_one();
+    fn note_changed_data(&self, number: SocketNumber, is_unsaved: bool) {
+        if let Some(handle) = self.sockets.get(&number).filter(|it| it.copies_data) {
+            handle.socket.note_changed_data(is_unsaved);
         }
-        let read_at = self.cluster.raft().applied_index();
-        self.changed_data.insert(number, ChangedData { socket, is_unsaved, read_at });
     }
 
     fn emit_from_check(&mut self, worker: WorkerId, socket: SocketNumber, emit: CheckEmit) {

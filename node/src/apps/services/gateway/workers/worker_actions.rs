@@ -198,7 +198,8 @@ impl Actions {
             self.warn_of_wrong_type(link, filter);
         }
         let namespace = link.gateway.use_namespace(&namespace);
-        let operator = Operator::new(namespace.adapter.clone()).to(rooms).except(except);
+        let target = Target { rooms: rooms.into(), ..Target::default() };
+        let operator = Operator::new(namespace.adapter.clone()).with_target(target).except(except);
         (operator.with_filter(filter), namespace)
     }
 

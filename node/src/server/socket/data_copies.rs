@@ -1,25 +1,28 @@
 //! Keeps the replicated copies of `socket.data` current, for the clients of this node.
 //!
 //! This is a reconciliation loop: it compares each changed socket with the replicated state, until
-//! both agree. So it also repairs a lost write, and skips data that `data_with_rooms.rs` has
-//! written. A copy that cannot follow in time is dropped, so that no socket recovers with old data.
+//! both agree. So it also repairs a lost write, and skips data that the gateway has written
+//! with a join. A copy that cannot follow in time is dropped, so that no socket recovers with old data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::{replace, take};
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use super::shell::ChangedData;
 use crate::adapter::Phase;
-use crate::apps::services::gateway::Gateway;
-use crate::apps::services::gateway::protocol::SocketNumber;
 use crate::raft::Raft;
-use crate::server::Agreed;
+use crate::server::broadcast::receipts::Agreed;
+use crate::server::objects::server_object::{ChangedData, CopyQueue, Io, SocketKey};
+use crate::server::objects::socket_object::Socket;
 use crate::state::{Change, CopyData, NewData, State, TextPatch};
+
+/// The largest copy, because a change must fit into a log entry.
+pub(super) const MAX_COPIED_BYTES: usize = 1 << 20;
 
 const TICK: Duration = Duration::from_millis(100);
 
@@ -44,6 +47,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum DropCause {
     Unsaved,
+    TooLarge,
     TotalLimit,
     Budget,
 }
@@ -52,6 +56,7 @@ impl DropCause {
     fn cure(self) -> &'static str {
         match self {
             Self::Unsaved => "keep only JSON in socket.data, within gateway.max_data_bytes",
+            Self::TooLarge => "keep at most 1 MiB in socket.data",
             Self::TotalLimit => "raise recovery.max_bytes, or keep less in socket.data",
             Self::Budget => "keep less in socket.data, change it less often, or add nodes",
         }
@@ -96,6 +101,8 @@ impl TrackedSocket {
             CopyStep::Drop(DropCause::Unsaved)
         } else if copy == Some(&*text) {
             CopyStep::Done
+        } else if text.len() > MAX_COPIED_BYTES {
+            CopyStep::Drop(DropCause::TooLarge)
         } else if text.len() as u64 > state.space_for_copy(socket.id()) {
             CopyStep::Drop(DropCause::TotalLimit)
         } else {
@@ -132,12 +139,12 @@ impl TrackedSocket {
 
 #[derive(Default)]
 struct DataCopies {
-    sockets: BTreeMap<SocketNumber, TrackedSocket>,
+    sockets: BTreeMap<SocketKey, TrackedSocket>,
     warned: BTreeSet<DropCause>,
 }
 
 impl DataCopies {
-    fn track(&mut self, number: SocketNumber, data: ChangedData, now: Instant) {
+    fn track(&mut self, number: SocketKey, data: ChangedData, now: Instant) {
         if let Some(tracked) = self.sockets.get_mut(&number) {
             tracked.data = data;
             tracked.changed_at.get_or_insert(now);
@@ -188,7 +195,7 @@ impl DataCopies {
         }
     }
 
-    fn drop_copy(&mut self, raft: &Raft, number: SocketNumber, cause: DropCause, now: Instant) {
+    fn drop_copy(&mut self, raft: &Raft, number: SocketKey, cause: DropCause, now: Instant) {
         let Some(tracked) = self.sockets.get_mut(&number) else { return };
         let socket = tracked.data.socket.id();
         tracked.dropped_for = Some(cause);
@@ -212,22 +219,49 @@ impl DataCopies {
     }
 }
 
-impl Gateway {
-    pub(crate) async fn copy_data(self: Arc<Self>) {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("nothing panics while it holds the queue of copies")
+}
+
+impl Socket {
+    /// The data may differ from its copy. With `is_unsaved`, a worker has newer data than this node.
+    pub(crate) fn note_changed_data(&self, is_unsaved: bool) {
+        let Some(queue) = self.io().0.copy_queue.upgrade() else { return };
+        self.recipient().copies_data.store(true, Ordering::Release);
+        let read_at = self.cluster().raft().applied_index();
+        let data = ChangedData { socket: self.clone(), is_unsaved, read_at };
+        let mut changed = lock(&queue.changed);
+        if changed.is_empty() {
+            queue.has_changed.notify_one();
+        }
+        changed.insert((self.id(), self.recipient().claim), data);
+    }
+
+    /// For a recovered socket. The previous owner may have had newer data than the copy.
+    pub(in crate::server) fn resume_data_copy(&self) {
+        let has_copy = || self.cluster().raft().read_state(|it| it.data_copy(self.id()).is_some());
+        let is_followed = self.recipient().copies_data.load(Ordering::Acquire);
+        if !is_followed && (&*self.data_text() != "{}" || has_copy()) {
+            self.note_changed_data(false);
+        }
+    }
+}
+
+impl Io {
+    pub(in crate::server) async fn copy_data(self, queue: Arc<CopyQueue>) {
         let mut copies = DataCopies::default();
         loop {
             if copies.sockets.is_empty() {
-                self.signals.data_changed.notified().await;
+                queue.has_changed.notified().await;
             }
             sleep(TICK).await;
             let now = Instant::now();
-            let changed = take(&mut self.router().changed_data);
+            let changed = take(&mut *lock(&queue.changed));
             for (number, data) in changed {
                 copies.track(number, data, now);
             }
-            copies.reconcile(self.io.cluster().raft(), now);
-            let dropped = copies.count_dropped();
-            self.router().dropped_copies = dropped;
+            copies.reconcile(self.cluster().raft(), now);
+            *lock(&queue.dropped) = copies.count_dropped();
         }
     }
 
@@ -239,6 +273,7 @@ impl Gateway {
                  get new sockets if {node} fails: {cure}"
             )
         };
-        self.router().dropped_copies.iter().map(warning).collect()
+        let Some(queue) = self.0.copy_queue.upgrade() else { return Vec::new() };
+        lock(&queue.dropped).iter().map(warning).collect()
     }
 }
