@@ -30,7 +30,11 @@ sio.on("get_user", lambda sid: USER)
 sio.on("day", lambda sid: (datetime.date(2020, 1, 2), USER))
 uvicorn.run(socketio.ASGIApp(sio), port=0)`;
 
-const command = (options) => ["python", "-c", `import flotilla_socketio; flotilla_socketio.install()${program(options)}`];
+const command = (options) => [
+  "python",
+  "-c",
+  `import flotilla_socketio; flotilla_socketio.install()${program(options)}`,
+];
 const HIDING = "json=types.SimpleNamespace(dumps=dumps, loads=loads)";
 
 describe("a Python server", { concurrency: 2 }, () => {

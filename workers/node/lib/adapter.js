@@ -3,7 +3,8 @@
 
 const { Adapter } = require("socket.io-adapter");
 const { debug } = require("./debug");
-const { flagBits, wholeMilliseconds } = require("./handle");
+const { flagBits, kindOfEmit, wholeMilliseconds } = require("./handle");
+const { Kind } = require("./kept-calls");
 const { behindGate, dropsLateEmit, gate } = require("./life-cycle");
 const { readMembers } = require("./members");
 const { encode, payloadBytes } = require("./payload");
@@ -223,10 +224,10 @@ class ClusterAdapter extends Adapter {
     if (debug.enabled) debug("broadcasting event %s to %s]", json, target);
     const timeout = question ? wholeMilliseconds(flags.timeout ?? 1) : 0;
     const bits = flagBits(flags) | (own ? OWN_SOCKETS : 0);
-    const frame = () =>
-      `${target},${json},${attachments.length},${bits},${question ? questions.ask(question, timeout) : 0},${timeout}]`;
-    if (!own) this.#worker.writeEffect(decision, frame(), attachments);
-    else if (link) link.write(frame(), attachments);
+    const ask = question && (link || !own) ? questions.ask(question, timeout) : 0;
+    const frame = `${target},${json},${attachments.length},${bits},${ask},${timeout}]`;
+    if (!own) this.#worker.writeEffect(decision, kindOfEmit(bits, ask), frame, attachments);
+    else if (link) link.write(frame, attachments);
     // The sockets of this worker end with its link, so their packets do not wait for the next one.
     else question?.end?.(false);
     // Unless the application observes its sockets, a broadcast costs the worker nothing for each recipient.
@@ -407,7 +408,9 @@ class ClusterAdapter extends Adapter {
     const { local, session } = options.flags ?? {};
     // This worker's copy of a session can be old, so the cluster alone applies a filter.
     if (local || !session) behindGate(changeOwnSockets);
-    if (!local) this.#worker.writeEffect(decision, `${this.#target(kind, options)},${JSON.stringify(argument)}]`);
+    if (local) return;
+    const frame = `${this.#target(kind, options)},${JSON.stringify(argument)}]`;
+    this.#worker.writeEffect(decision, kind === "sockets_join" ? Kind.EFFECT : Kind.REMOVAL, frame);
   }
 
   /** @type {Adapter["serverSideEmit"]} */

@@ -29,6 +29,8 @@ class Connect {
     this.check = details?.check;
     /** Whether the client's node has recovery for this namespace. */
     this.hasRecovery = details?.recovery === true;
+    /** @type {string | null} names this connection of the socket, for calls on a later link */
+    this.claim = details?.claim ?? null;
     /** The node uses one stage for a recovery and for a handover. */
     this.recovered = stage === Stage.RECOVERED;
     this.origin = this.#originAt(stage);

@@ -129,13 +129,12 @@ class Dispatcher {
   linkId;
   /** @type {string | undefined} why the worker does not accept the node's settings */
   refusal;
-  /** After this silence, the cluster declares the link's node dead. */
-  deadAfterMs = 0;
   /** @type {string | null} */
   placement = null;
   /** By the last frame `lease` or `connect`. */
   #isChosen = false;
   #maxMessageBytes = 0;
+  #isSeamless;
   #hasLetGo = false;
   #isNodeStopping = false;
   /** @type {Map<number, Connection>} */
@@ -145,6 +144,9 @@ class Dispatcher {
   /** @type {Connection | undefined} see `runningConnection` */
   #running;
   #runningStep = -1;
+  /** Steps of the link: see `isImmediate`, and that of the last held frame. */
+  #immediateStep = -1;
+  #heldStep = -1;
   /** @type {Promise<void> | undefined} */
   #handover;
   /** @type {Iterator<SocketHandle> | undefined} where the last `#sweep` has stopped */
@@ -167,14 +169,15 @@ class Dispatcher {
   /**
    * @param {import("./worker").Worker} worker
    * @param {import("./dialer").Attempt} attempt that has opened its WebSocket
-   * @param {import("./lost-link").LostLink} [lostLink]
+   * @param {string} [replaces] the `linkId` of a lost link
    */
-  constructor(worker, { url, ws }, lostLink) {
+  constructor(worker, { url, ws }, replaces) {
     this.worker = worker;
     this.url = url;
     this.questions = worker.questions;
     this.adoptions = new Adoptions(worker);
     const { name, application, program, keepsAdapter, handover } = worker.options;
+    this.#isSeamless = handover === "seamless";
     const allow_request = worker.engine.checksHandshakes;
     const namespaces = (this.#namespaces = namespacesOf(worker.server));
     const abilities = {
@@ -196,10 +199,11 @@ class Dispatcher {
       allow_request,
       ...abilities,
       namespaces,
+      calls: worker.keptCalls.nextHello(),
     };
     const checks = worker.settingsCheck.isDue && { checks_settings: true };
     /** @type {Link} */
-    this.link = new Link(ws, { ...this.#hello, ...checks, ...lostLink, preferred: worker.prefers(url) }, this);
+    this.link = new Link(ws, { ...this.#hello, ...checks, replaces, preferred: worker.prefers(url) }, this);
   }
 
   /** @param {import("./settings-check").Offer} offer */
@@ -231,15 +235,37 @@ class Dispatcher {
     this.#runningStep = this.link.step;
   }
 
+  /**
+   * Whether a call is an immediate effect now. The next worker would repeat it, because it shares a message with the
+   * `done` of its frame. This includes the frame's ticks and settled promises, in which frameworks run their handlers.
+   */
+  get isImmediate() {
+    return this.#immediateStep === this.link.step;
+  }
+
+  /** Called behind the ticks and settled promises of the last frame. Timers and I/O can still add to the message. */
+  finishFrames() {
+    this.#immediateStep = -1;
+  }
+
   /** @param {any[]} frame */
   receive(frame) {
     if (!this.link.isOpen && this.#skipsAfterClose(frame)) return;
-    if (frame[0] === "connect") return this.#receiveConnect(new Connect(frame));
+    const { step } = this.link;
+    if (this.#isSeamless && REPEATED_FRAMES.has(frame[0])) this.#immediateStep = step;
+    if (frame[0] === "connect") this.#receiveConnect(new Connect(frame));
+    else this.#receiveOther(frame);
+    // The promises of a held frame in the previous tick have not run yet, and no worker would repeat their calls.
+    if (this.#heldStep === step - 1) this.#immediateStep = -1;
+  }
+
+  /** @param {any[]} frame */
+  #receiveOther(frame) {
     const connection = this.#connectionOf(frame);
     if (frame[0] === "event") this.adoptions.holdFrames(this.handles.get(frame[1]));
     if (!connection?.heldFrames?.isHolding) return this.#handle(frame, connection);
     connection.heldFrames.add(() => {
-      this.link.step += 1;
+      this.#heldStep = ++this.link.step;
       this.#handle(frame, connection);
     });
   }
@@ -250,7 +276,7 @@ class Dispatcher {
    * @param {any[]} frame
    */
   #skipsAfterClose(frame) {
-    if (this.worker.options.handover !== "seamless") return false;
+    if (!this.#isSeamless) return false;
     const connection = this.#connectionOf(frame);
     if (connection?.details.remote) return true;
     if (connection && frame[0] === "event") this.#skippedEvents += 1;
@@ -264,7 +290,7 @@ class Dispatcher {
     this.#heldSockets.set(connect.number, connection);
     connection.heldFrames.add(() => {
       this.#heldSockets.delete(connect.number);
-      this.link.step += 1;
+      this.#heldStep = ++this.link.step;
       this.#connect(connect);
       if (connection.heldFrames?.size) this.adoptions.holdFrames(this.handles.get(connect.number));
     });
@@ -323,7 +349,6 @@ class Dispatcher {
   /** @param {import("./link").Welcome} welcome of the first node, or of the node to which the link has moved */
   #configure(welcome) {
     this.linkId = welcome.link;
-    this.deadAfterMs = welcome.dead_after_ms;
     this.#incarnation = welcome.incarnation;
     this.hasFetchTimeout = welcome.features.includes("fetch_timeout");
     this.maxDataBytes = welcome.max_data_bytes;
@@ -364,7 +389,7 @@ class Dispatcher {
     this.#checksDeath = true;
     const isDead = await isDeclaredDead(this.worker.options, this.url, incarnation, isNeeded);
     this.#checksDeath = false;
-    if (isDead && isNeeded()) this.link.fail({ reason: "the cluster has declared it dead", isStall: true });
+    if (isDead && isNeeded()) this.link.fail({ reason: "the cluster has declared it dead" });
   }
 
   /** Gives a silent link up before its timeout, if a node answers. */
@@ -378,7 +403,7 @@ class Dispatcher {
       await untilNodeAnswers(this.worker.options, this.url, inquiry.signal);
       const isLost = !inquiry.signal.aborted && this.link.isOverdue;
       inquiry.abort();
-      if (isLost) this.link.fail({ reason: "it is silent, although a node answers new connections", isStall: true });
+      if (isLost) this.link.fail({ reason: "it is silent, although a node answers new connections" });
     }
   }
 
@@ -395,7 +420,9 @@ class Dispatcher {
       if (this.stoppedAt === 0) this.worker.noteRole();
       this.worker.standby.leased();
     },
+    settled: ([, number]) => this.worker.keptCalls.settle(number),
     fenced: () => {
+      this.worker.keptCalls.isFenced = true;
       this.link.noteFenced();
       this.#checkDeath();
     },
@@ -703,8 +730,7 @@ class Dispatcher {
       this.adoptions.stopHolding();
       await new Promise((resolve) => setImmediate(resolve));
     }
-    const isSeamless = this.worker.options.handover === "seamless";
-    this.#endConnections(({ details }) => isSeamless && (this.state === "released" || details.remote));
+    this.#endConnections(({ details }) => this.#isSeamless && (this.state === "released" || details.remote));
   }
 
   /** @param {(connection: Connection) => boolean} livesOn whether another worker takes the connection over */

@@ -6,8 +6,9 @@ const { keepContext } = require("./async-context");
 const { debug } = require("./debug");
 const { CONNECT_EVENT, observeException, reportDropped } = require("./dropped-events");
 const { PacketType } = require("./engine");
+const { Kind } = require("./kept-calls");
 const { Cause, Origin, Phase, dropsLateEmit, end, enter, gate } = require("./life-cycle");
-const { encode, payloadBytes } = require("./payload");
+const { NO_ATTACHMENTS, encode, payloadBytes } = require("./payload");
 const { PendingAcks } = require("./pending-acks");
 const { SavedData, takeNotes } = require("./saved-data");
 const { SessionCopy } = require("./session-copy");
@@ -26,6 +27,15 @@ const wholeMilliseconds = (timeout) => (timeout >= 1 && timeout < 2 ** 31 ? Math
 /** @param {Flags} flags */
 const flagBits = ({ volatile, compress, direct }) =>
   (volatile ? 1 : 0) | (compress === false ? 2 : 0) | (direct ? 16 : 0);
+
+/**
+ * @param {number} bits the flags of `emit` or `send`. Only "do not compress" leaves the delivery as it is
+ * @param {number} ask
+ */
+const kindOfEmit = (bits, ask) => (ask === 0 && (bits & ~2) === 0 ? Kind.EFFECT : Kind.TRANSIENT);
+
+/** @type {Record<string, number | undefined>} */
+const KINDS = { join: Kind.EFFECT, set_session: Kind.EFFECT, leave: Kind.REMOVAL, disconnect: Kind.REMOVAL };
 
 /** The flag of `send` for an emit of the middleware at a recovery. It also reaches a client that is then refused. */
 const FROM_CHECK = 32;
@@ -48,6 +58,8 @@ class SocketHandle {
   /** @type {Promise<unknown>[] | undefined} */
   #phaseHandlers;
   #canRecover;
+  /** Of the frames for `data`. Only a recovery needs them after a lost link, which closes the connection. */
+  #dataKind;
   #pendingAcks = new PendingAcks();
   /** @type {((error?: Error) => void) | undefined} continues behind the middleware */
   #proceed;
@@ -77,6 +89,7 @@ class SocketHandle {
     this.number = number;
     this.id = id;
     this.namespace = namespace;
+    this.claim = connect.claim;
     this.recovered = connect.recovered;
     this.initialRooms = rooms;
     this.session = new SessionCopy(session);
@@ -87,6 +100,7 @@ class SocketHandle {
     // The changes of the handshake are dropped, because the middleware of this worker makes its own.
     if (notes) this.#savedData.addNotes({ connection: notes.connection });
     this.#canRecover = Boolean(auth?.pid);
+    this.#dataKind = connect.hasRecovery && this.worker.options.handover === "reconnect" ? Kind.EFFECT : Kind.TRANSIENT;
     dispatcher.handles.set(number, this);
     connection.handles.add(this);
     // The node's copy must lose the note of the previous worker.
@@ -112,7 +126,19 @@ class SocketHandle {
    */
   send(kind, ...fields) {
     if (!this.hasEnded || (this.cause === Cause.HANDED_OVER && this.link.isLingering))
-      this.link.send(kind, this.number, ...fields);
+      this.#write(JSON.stringify([kind, this.number, ...fields]), NO_ATTACHMENTS, KINDS[kind]);
+  }
+
+  /**
+   * @param {string} frame with the number of this socket
+   * @param {readonly Buffer[]} attachments
+   * @param {number} [kind]
+   * @returns {boolean} false if the frame was dropped
+   */
+  #write(frame, attachments, kind = Kind.TRANSIENT) {
+    const isConnected = this.wasServed || this.phase === Phase.OPEN || this.phase === Phase.RESUMING;
+    if (kind === Kind.TRANSIENT || !isConnected) return this.link.write(frame, attachments) > 0;
+    return this.worker.writeForSocket(this, frame, attachments, kind);
   }
 
   /**
@@ -246,7 +272,7 @@ class SocketHandle {
       const timeout = flags.timeout === undefined ? 0 : wholeMilliseconds(flags.timeout);
       const ask = this.#ask(packet.id, flags);
       const bits = flagBits(flags) | (this.isInRecoveryCheck ? FROM_CHECK : 0);
-      const isWritten = link.write(`["send",${fields},${bits},${ask},${timeout}]`, attachments);
+      const isWritten = this.#write(`["send",${fields},${bits},${ask},${timeout}]`, attachments, kindOfEmit(bits, ask));
       if (!isWritten) this.dispatcher.questions.end(ask, false);
     }
     if (connection.isWatched) connection.notifyPacket({ ...packet, nsp: this.namespace }, flags);
@@ -419,8 +445,8 @@ class SocketHandle {
     this.hasCachedData = cache.hasCached || this.#savedData.isOversized;
     if (cache.isLagging) lagging.add(this);
     if (!json) return;
-    this.link.write(`["data",${this.number},${json}]`);
-    if (this.#savedData.isOutdated) this.send("data_unsaved");
+    this.#write(`["data",${this.number},${json}]`, NO_ATTACHMENTS, this.#dataKind);
+    if (this.#savedData.isOutdated) this.#write(`["data_unsaved",${this.number}]`, NO_ATTACHMENTS, this.#dataKind);
   }
 
   /** For the fetch of another worker. */
@@ -446,4 +472,4 @@ class SocketHandle {
   }
 }
 
-module.exports = { SocketHandle, flagBits, wholeMilliseconds };
+module.exports = { SocketHandle, flagBits, kindOfEmit, wholeMilliseconds };

@@ -21,9 +21,9 @@ const { NO_LISTENER } = require("./websocket");
 /** @import { WebSocketClient } from "./websocket" */
 /**
  * @typedef {{ heartbeat_ms: number, timeout_ms: number, silence_ms?: number, max_message_bytes: number, max_data_bytes: number }} Limits
- * @typedef {Limits & { node: string, link: string, dead_after_ms: number, incarnation?: string | null, arrival?: string, port: number, tls: boolean, path: string, proxy_secret: string, settings: Record<string, unknown>, features: string[], placement?: string | null, presence?: boolean, compatibility?: string | null }} Welcome
+ * @typedef {Limits & { node: string, link: string, settled?: number, incarnation?: string | null, arrival?: string, port: number, tls: boolean, path: string, proxy_secret: string, settings: Record<string, unknown>, features: string[], placement?: string | null, presence?: boolean, compatibility?: string | null }} Welcome
  * @typedef {import("./websocket").Failure} Failure
- * @typedef {{ receive(frame: any[]): void, receiveSettings(offer: any): void, isUrgent(frame: any[]): boolean, dropBacklog(backlog: any[][]): void, finishMessage(): void, noteDropped(): void, checkSilence(): void }} Receiver
+ * @typedef {{ receive(frame: any[]): void, receiveSettings(offer: any): void, isUrgent(frame: any[]): boolean, dropBacklog(backlog: any[][]): void, finishFrames(): void, finishMessage(): void, noteDropped(): void, checkSilence(): void }} Receiver
  */
 
 const CLOSE_TIMEOUT_MS = 5000;
@@ -33,6 +33,8 @@ const SLICE_MS = 50;
 const REPORT_INTERVAL_MS = 250;
 /** Room in a message for its brackets and its `done` frame. */
 const ENVELOPE_BYTES = 64;
+/** Room for the number of a call, and its comma. */
+const NUMBER_BYTES = 17;
 /** The highest value of `gateway.max_message_bytes`. */
 const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
 /** The kernel takes a write of this size at once, although TLS still counts it as unsent. */
@@ -71,8 +73,7 @@ class Link {
   #resolveClosed = () => {};
   #resolveFinished = this.#resolveClosed;
   #lease = new Lease(() => {
-    const reason = "it has not renewed the lease, so this worker has given up its placement keys";
-    this.#ws.fail({ reason, isStall: true });
+    this.#ws.fail({ reason: "it has not renewed the lease, so this worker has given up its placement keys" });
   });
   /** Whether the bytes that were just read have completed a message or a ping. */
   #hasCompleted = false;
@@ -215,7 +216,7 @@ class Link {
       // The node's pings wait behind its large message, so they get an answer in advance.
       if (partialReads !== this.#partialReads) (this.#previous ?? this.#ws).pong();
       partialReads = this.#partialReads;
-      if (timeout) this.#ws.fail({ reason: timeout, isStall: true });
+      if (timeout) this.#ws.fail({ reason: timeout });
       else if (!this.isLingering) this.#receiver.checkSilence();
     });
     this.#heartbeat = heartbeat;
@@ -290,17 +291,22 @@ class Link {
     this.#handled += 1;
     this.scheduleFlush();
     const frame = this.#inbox[this.#position++];
-    if (this.#position < this.#inbox.length) RESOLVED.then(this.#handleInTick);
-    else {
+    const isLast = this.#position === this.#inbox.length;
+    if (isLast) {
       this.#inbox = [];
       this.#position = 0;
     }
+    const next = isLast ? this.#finishInTick : this.#handleInTick;
+    // Socket.IO runs the `connection` handlers in a tick that follows settled promises.
+    RESOLVED.then(frame[0] === "connect" ? () => nextTick(() => RESOLVED.then(next)) : next);
     this.#isReceiving = true;
     this.#receiver.receive(frame);
     this.#isReceiving = false;
   };
 
   #handleInTick = () => nextTick(this.#handleNext);
+  #finishInTick = () => nextTick(this.#finishFrames);
+  #finishFrames = () => this.#receiver.finishFrames();
 
   #beginSlice() {
     this.#isSliceScheduled = false;
@@ -345,19 +351,21 @@ class Link {
 
   /**
    * @param {string} frame as JSON text
-   * @returns {boolean} false if the frame is too large
+   * @param {number} [number] of a kept call
+   * @returns {number} the bytes that were written, or 0 if the frame is too large
    */
-  write(frame, attachments = NO_ATTACHMENTS) {
-    const bytes = frameBytes(frame, attachments);
+  write(frame, attachments = NO_ATTACHMENTS, number = 0) {
+    const bytes = frameBytes(frame, attachments) + (number > 0 ? NUMBER_BYTES : 0);
     if (bytes > this.#maxBytes) {
       const fix = bytes + ENVELOPE_BYTES > MAX_MESSAGE_BYTES ? "Send it in parts, or by HTTP" : "Raise it on the nodes";
       const limit = this.#maxBytes + ENVELOPE_BYTES;
       warn(`A packet of ${bytes} bytes was dropped, because gateway.max_message_bytes is ${limit}. ${fix}`);
       this.#receiver.noteDropped();
-      return false;
+      return 0;
     }
     if (this.#bytes + bytes > this.#maxBytes) this.#sendMessage();
     this.#bytes += bytes;
+    if (number > 0) this.#frames += `,${number}`;
     if (frame.length <= MAX_JOINED_LENGTH) this.#frames += `,${frame}`;
     else {
       this.#earlierParts.push(`${this.#frames},`, frame);
@@ -366,7 +374,7 @@ class Link {
     if (attachments.length > 0) for (const attachment of attachments) this.#attachments.push(attachment);
     this.scheduleFlush();
     if (!this.#isReceiving && !this.#isReportScheduled && performance.now() >= this.#reportAt) this.#scheduleReport();
-    return true;
+    return bytes;
   }
 
   /** A write shows progress only if its caller returns, which an endless loop does not. */

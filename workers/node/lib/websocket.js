@@ -15,8 +15,6 @@ const { FrameReader, FrameWriter, Opcode } = require("./websocket-frames");
  * @typedef {object} Failure
  * @property {string} reason
  * @property {number} [status] that of HTTP, or a close code
- * @property {boolean} [isReset] whether the other end has reset the TCP connection
- * @property {boolean} [isStall] whether the worker has given up a node that made no progress
  *
  * @typedef {object} Listener
  * @property {() => void} open
@@ -36,9 +34,6 @@ const ABANDON_TIMEOUT_MS = 5000;
 
 /** @type {Listener} */
 const NO_LISTENER = { open() {}, message() {}, ping() {}, bytes() {}, close() {} };
-
-/** @param {NodeJS.ErrnoException} error */
-const isReset = ({ code }) => code === "ECONNRESET" || code === "EPIPE";
 
 class WebSocketClient {
   /** The size of all frames so far, whether they are sent or still wait. */
@@ -82,7 +77,7 @@ class WebSocketClient {
       this.#readEarlyFrames();
       this.#state = "closing";
     });
-    this.socket.on("error", (error) => this.fail({ reason: error.message || String(error), isReset: isReset(error) }));
+    this.socket.on("error", (error) => this.fail({ reason: error.message || String(error) }));
     this.socket.on("close", () => {
       this.#state = "closing";
       this.listener.close(this.#failure ?? { status: CloseCode.ABNORMAL, reason: ENDED });
@@ -217,4 +212,4 @@ class WebSocketClient {
   }
 }
 
-module.exports = { CloseCode, NO_LISTENER, WebSocketClient };
+module.exports = { NO_LISTENER, WebSocketClient };

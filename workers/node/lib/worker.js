@@ -1,4 +1,4 @@
-// Keeps one link to the cluster: dials the nodes in turn, and stores broadcasts while there is no link.
+// Keeps one link to the cluster: dials the nodes in turn, stores calls while there is no link, and resends unsettled ones.
 "use strict";
 
 const { randomInt } = require("node:crypto");
@@ -11,8 +11,8 @@ const { Engine } = require("./engine");
 const { Fetches } = require("./fetches");
 const { noteEarlyRequest } = require("./idle-process");
 const { JobCalls } = require("./job-calls");
+const { KeptCalls, Kind, frameForNextLink } = require("./kept-calls");
 const { frameBytes } = require("./link");
-const { lostLinkOf, stallNote } = require("./lost-link");
 const { KEY_FIX, URL_FIX, WORKERS_PATH, role } = require("./options");
 const { NO_ATTACHMENTS } = require("./payload");
 const { findPreferredUrl } = require("./preferred-node");
@@ -30,7 +30,11 @@ const { delay } = require("./timers");
 const { TWO_SERVERS, forgetUse, hasRival, noteUse } = require("./two-servers");
 const { printNotice, warn, warnNow, warnOnce } = require("./warnings");
 
-const MAX_BACKLOG_BYTES = 16 * 1024 * 1024;
+/** @import { Call } from "./kept-calls" */
+
+/** For the backlog and the kept calls together. Removals have the reserve in addition. */
+const MAX_WAITING_BYTES = 16 * 1024 * 1024;
+const RESERVE_BYTES = 4 * 1024 * 1024;
 const MAX_REDIAL_MS = 1000;
 /** How long a request at the application's port waits for a link. */
 const LINK_WAIT_MS = 5000;
@@ -53,6 +57,12 @@ const JOB_EMITS =
 const UNSENT = "This process exits before its last emits have left. Let it end without process.exit()";
 const NO_LINK =
   "This worker ends without a link to a node, so its queued emits and changes are lost. List several nodes in FLOTILLA_URL";
+const UNSETTLED =
+  "This worker ends before the cluster has confirmed its last emits and changes. They may be lost, because its node or its link has failed";
+const FULL = "16 MiB of broadcasts and changes wait for a node of FLOTILLA_URL. Further ones are dropped";
+const FULL_WHILE_FENCED =
+  "16 MiB of broadcasts and changes wait for a node that has no quorum. Further ones are not kept, and may be lost";
+const RESERVE_FULL = "The reserve of 4 MiB for leaves and disconnects is full, too. Further ones may be lost";
 
 /**
  * @param {URL} url
@@ -78,6 +88,7 @@ class Worker {
   questions = new Questions();
   presence = new Presence();
   backlogReports = new BacklogReports();
+  keptCalls = new KeptCalls();
   /** @type {Fetches} */
   fetches = new Fetches(this);
   /** @type {JobCalls} */
@@ -108,6 +119,8 @@ class Worker {
   isExiting = false;
   /** @type {Dispatcher | undefined} */
   dispatcher;
+  /** @type {Dispatcher | undefined} of the last link that had a `welcome` */
+  #welcomed;
   /** @type {{ linked: Promise<void>, ended: Promise<void>, stop: AbortController } | undefined} */
   #run;
   /** @type {import("./proxy").ClientAddress | undefined} */
@@ -120,10 +133,12 @@ class Worker {
   #givenUrls = new WeakMap();
   /** @type {Promise<void> | undefined} the same for all callers of `start`, so that one of them can handle it */
   #refusal;
-  /** @type {[string, readonly Buffer[]][]} */
+  /** @type {Call[]} the calls that no link has had yet */
   #backlog = [];
   #backlogBytes = 0;
-  #keptFrames = 0;
+  /** @type {number | undefined} the bytes of the removals beyond the limit; nothing until a call has met the limit */
+  #usedReserve;
+  #returnedCalls = 0;
   #events = new EventEmitter().setMaxListeners(0);
 
   /** @param {import("./options").Options} options */
@@ -140,6 +155,12 @@ class Worker {
   get link() {
     const dispatcher = this.dispatcher;
     return dispatcher?.link.isOpen && dispatcher.state !== "dialling" ? dispatcher.link : undefined;
+  }
+
+  /** The last link, if it has ended without a handover. */
+  get #lostLink() {
+    const last = this.#welcomed;
+    return last && !last.link.isOpen && last.state !== "released" ? last : undefined;
   }
 
   /** How many calls wait for a link. */
@@ -172,6 +193,7 @@ class Worker {
         unwatchProcess(this);
         this.standbyEmits.noteStop(this.#backlog.length);
         if (this.isStopped && this.#backlog.length > 0 && !this.standbyEmits.mustWait) warnNow("lost call", NO_LINK);
+        this.#warnOfUnsettledCalls();
         this.link?.closed.then(() => this.#endCalls());
         this.#endCalls();
       });
@@ -215,7 +237,14 @@ class Worker {
     if (link?.flushAtExit() === false) warnNow("unsent", UNSENT);
     else if (this.isStarted && !link && this.#backlog.length > 0) warnNow("lost call", NO_LINK);
     else if (this.isStarted) this.standbyEmits.noteStop(this.#backlog.length);
+    this.#warnOfUnsettledCalls();
     this.dispatcher?.reportObservables();
+  }
+
+  /** A healthy node commits the calls of the last moments, although no `settled` says so any more. */
+  #warnOfUnsettledCalls() {
+    const { size, isFenced } = this.keptCalls;
+    if (size > 0 && (isFenced || this.#lostLink)) warnNow("unsettled calls", UNSETTLED);
   }
 
   /** Call it for a call that has no link, after `stop`. */
@@ -242,8 +271,6 @@ class Worker {
     const refusing = new Set();
     /** @type {URL[]} addresses without their paths */
     const fallbacks = [];
-    /** @type {import("./lost-link").LostLink | undefined} */
-    let lostLink;
     const dialer = new Dialer(this.options, signal);
     this.preferredUrl = findPreferredUrl(urls);
     const beforePreferred = this.preferredUrl && urls.at(urls.indexOf(this.preferredUrl) - 1);
@@ -251,17 +278,15 @@ class Worker {
     for (;;) {
       const attempt = await dialer.next(() => fallbacks.shift() ?? nextUrl());
       if (!attempt || signal.aborted) return attempt?.ws.fail(NOT_NEEDED);
-      const dispatcher = attempt.failure ? undefined : (this.dispatcher = new Dispatcher(this, attempt, lostLink));
+      const replaces = this.#lostLink?.linkId;
+      const dispatcher = attempt.failure ? undefined : (this.dispatcher = new Dispatcher(this, attempt, replaces));
       const failure = /** @type {import("./link").Failure} */ (attempt.failure ?? (await dispatcher?.link.finished));
       // The link may have moved.
       const { url } = dispatcher ?? attempt;
       const given = this.#givenUrls.get(url) ?? url;
       failures += 1;
-      let note = "";
       if (dispatcher && dispatcher.state !== "dialling") {
         failures = 0;
-        lostLink = dispatcher.state === "released" ? undefined : lostLinkOf(dispatcher.linkId, failure);
-        note = stallNote(failure, dispatcher.deadAfterMs);
         nextUrl = urlsAfter(urls, given);
         await dispatcher.end();
       }
@@ -290,7 +315,7 @@ class Worker {
         this.#hasWarnedOfLink = true;
         warn(
           fault ??
-            `No link to the node at ${url.host}: ${failure.reason}. Trying the nodes of FLOTILLA_URL until one answers${note}`,
+            `No link to the node at ${url.host}: ${failure.reason}. Trying the nodes of FLOTILLA_URL until one answers`,
         );
       }
       const pause = Math.min(20 * 2 ** failures, MAX_REDIAL_MS);
@@ -306,6 +331,9 @@ class Worker {
     const given = this.#givenUrls.get(url);
     if (given) given.pathname = WORKERS_PATH;
     this.adoptNode(url, welcome);
+    this.#resend(welcome);
+    this.#welcomed = this.dispatcher;
+    this.#usedReserve = undefined;
     this.standbyEmits.linked(welcome);
     this.#sendBacklog();
     this.fetches.retry();
@@ -345,12 +373,31 @@ class Worker {
     this.#sendBacklog();
   }
 
+  /** @param {import("./link").Welcome} welcome of a new link */
+  #resend({ settled }) {
+    const { keptCalls, link } = this;
+    if (settled !== undefined) {
+      keptCalls.settle(settled);
+      keptCalls.resend((frame, attachments, number) => link?.write(frame, attachments, number));
+      return;
+    }
+    if (keptCalls.size > 0 && this.#lostLink)
+      warn(
+        `${keptCalls.size} emits or changes of the lost link may be lost, because the cluster no longer counts calls`,
+      );
+    keptCalls.stopCounting();
+  }
+
   #sendBacklog() {
-    if (this.#backlog.length === 0 || this.standbyEmits.mustWait) return;
+    const { link } = this;
+    if (!link || this.#backlog.length === 0 || this.standbyEmits.mustWait) return;
     this.#backlogBytes = 0;
     const { isMuted } = this.standbyEmits;
-    const backlog = this.#backlog.splice(0).filter(([frame]) => !isMuted || frame.startsWith('["server_emit"'));
-    for (const [frame, attachments] of backlog) this.write(frame, attachments);
+    for (const call of this.#backlog.splice(0)) {
+      if (isMuted && !call.frame.startsWith('["server_emit"')) continue;
+      if (call.socket && !this.keptCalls.isCounted) continue;
+      this.#send(link, frameForNextLink(call), call.attachments, call.kind);
+    }
   }
 
   /** Resolves to the address at which the linked node serves clients, if there is a link soon. */
@@ -367,60 +414,109 @@ class Worker {
    * @param {string} frame
    * @returns {boolean} false if the frame was dropped
    */
-  write(frame, attachments = NO_ATTACHMENTS) {
+  write(frame, attachments = NO_ATTACHMENTS, kind = Kind.TRANSIENT) {
     const { link } = this;
-    if (link) return link.write(frame, attachments);
+    if (link) return this.#send(link, frame, attachments, this.#kindNow(kind));
     if (role() === "job") {
       warnOnce("job", JOB_EMITS);
       this.jobCalls.noteDropped();
       return false;
     }
-    return this.#store(frame, attachments);
+    return this.#store(frame, attachments, kind);
   }
 
   /**
    * Like `write`, for a frame that clients notice: a broadcast, or a change of a target.
-   * @type {(decision: "send" | "hold", frame: string, attachments?: readonly Buffer[]) => void}
+   * @type {(decision: "send" | "hold", kind: number, frame: string, attachments?: readonly Buffer[]) => void}
    */
-  writeEffect(decision, frame, attachments = NO_ATTACHMENTS) {
+  writeEffect(decision, kind, frame, attachments = NO_ATTACHMENTS) {
     // A kept adapter has its own channel, which can separate the two servers.
     if (!this.options.keepsAdapter && !this.allowsUse("calls")) return;
     this.standbyEmits.noteEmit();
-    if (decision === "hold") this.#store(frame, attachments);
-    else if (this.link) this.write(frame, attachments);
-    else if (!this.jobCalls.send([frame, attachments], () => this.#keep(frame, attachments)))
-      this.write(frame, attachments);
+    if (decision === "hold") this.#store(frame, attachments, kind);
+    else if (this.link) this.write(frame, attachments, kind);
+    else if (!this.jobCalls.send([frame, attachments], () => this.#takeBack(frame, attachments, kind)))
+      this.write(frame, attachments, kind);
+  }
+
+  /**
+   * Like `write`, for an effect or a removal with the number of a connected socket.
+   * @type {(handle: import("./handle").SocketHandle, frame: string, attachments: readonly Buffer[], kind: number) => boolean}
+   */
+  writeForSocket(handle, frame, attachments, kind) {
+    if (handle.link.isOpen) return this.#send(handle.link, frame, attachments, this.#kindNow(kind), handle);
+    // The socket ends in a moment. Its call must stay behind the broadcasts since the end of the link.
+    return this.keptCalls.isCounted && !this.isStopped && this.#store(frame, attachments, kind, handle);
+  }
+
+  /** @param {number} kind of a call that the application makes now */
+  #kindNow(kind) {
+    return kind === Kind.EFFECT && this.dispatcher?.isImmediate ? Kind.TRANSIENT : kind;
+  }
+
+  /** @type {(link: import("./link").Link, frame: string, attachments: readonly Buffer[], kind: number, socket?: Call["socket"]) => boolean} */
+  #send(link, frame, attachments, kind, socket) {
+    const { keptCalls } = this;
+    const isKept =
+      kind !== Kind.TRANSIENT &&
+      keptCalls.isCounted &&
+      (!keptCalls.isFenced || this.#makeRoom(kind, frameBytes(frame, attachments), FULL_WHILE_FENCED));
+    const bytes = link.write(frame, attachments, isKept ? keptCalls.sent + 1 : 0);
+    if (isKept && bytes > 0) keptCalls.add({ frame, attachments, kind, bytes, socket });
+    return bytes > 0;
   }
 
   /**
    * Takes back a call that has not reached the HTTP API. It is older than the calls since the start.
-   * @param {string} frame
-   * @param {readonly Buffer[]} attachments
+   * @type {(frame: string, attachments: readonly Buffer[], kind: number) => void}
    */
-  #keep(frame, attachments) {
-    if (this.link) return void this.write(frame, attachments);
-    if (this.#backlogBytes > MAX_BACKLOG_BYTES) return void this.#store(frame, attachments);
-    this.#backlog.splice(this.#keptFrames++, 0, [frame, attachments]);
-    this.#backlogBytes += frameBytes(frame, attachments);
+  #takeBack(frame, attachments, kind) {
+    if (this.link) return void this.write(frame, attachments, kind);
+    const bytes = frameBytes(frame, attachments);
+    if (this.#makeRoomInBacklog(kind, bytes))
+      this.#backlog.splice(this.#returnedCalls++, 0, { frame, attachments, kind, bytes });
   }
 
-  /**
-   * @param {string} frame
-   * @param {readonly Buffer[]} attachments
-   */
-  #store(frame, attachments) {
+  /** @type {(frame: string, attachments: readonly Buffer[], kind: number, socket?: Call["socket"]) => boolean} */
+  #store(frame, attachments, kind, socket) {
     // Only another `start` would send the frame.
     if (this.isStopped && !this.link) this.warnOfLostCall();
     else this.jobCalls.noteWaiting();
-    if (this.#backlogBytes > MAX_BACKLOG_BYTES) {
+    const bytes = frameBytes(frame, attachments);
+    if (!this.#makeRoomInBacklog(kind, bytes)) return false;
+    this.#backlog.push({ frame, attachments, kind, bytes, socket });
+    return true;
+  }
+
+  /** @type {(kind: number, bytes: number) => boolean} */
+  #makeRoomInBacklog(kind, bytes) {
+    const hasRoom = this.#makeRoom(kind, bytes, FULL);
+    if (hasRoom) this.#backlogBytes += bytes;
+    else {
       this.backlogReports.dropped += 1;
       this.jobCalls.noteDropped();
-      return false;
     }
-    this.#backlog.push([frame, attachments]);
-    this.#backlogBytes += frameBytes(frame, attachments);
-    if (this.#backlogBytes > MAX_BACKLOG_BYTES)
-      warn("16 MiB of broadcasts wait for a node of FLOTILLA_URL. Further ones are dropped");
+    return hasRoom;
+  }
+
+  /**
+   * Decides whether another call may wait. The reserve has a count of its own, because the kept calls of a link can
+   * exceed the limit by any amount before that link ends.
+   * @param {number} kind
+   * @param {number} bytes
+   * @param {string} warning for the first call beyond the limit
+   */
+  #makeRoom(kind, bytes, warning) {
+    const keptBytes = this.link && !this.keptCalls.isFenced ? 0 : this.keptCalls.bytes;
+    if (this.#backlogBytes + keptBytes <= MAX_WAITING_BYTES) {
+      this.#usedReserve = undefined;
+      return true;
+    }
+    if (this.#usedReserve === undefined) warn(warning);
+    this.#usedReserve ??= 0;
+    if (kind !== Kind.REMOVAL || this.#usedReserve > RESERVE_BYTES) return false;
+    this.#usedReserve += bytes;
+    if (this.#usedReserve > RESERVE_BYTES) warn(RESERVE_FULL);
     return true;
   }
 }

@@ -27,9 +27,10 @@ export function connectFrame(s, options = {}) {
     rooms = [],
     data = {},
     check,
+    login = check && { check },
   } = options;
   const connection = { ...CONNECTION, id: `c${c}`, remote };
-  return ["connect", s, c, id, namespace, stage, auth, connection, rooms, data, {}, ...(check ? [{ check }] : [])];
+  return ["connect", s, c, id, namespace, stage, auth, connection, rooms, data, {}, ...(login ? [login] : [])];
 }
 
 /** `relink` accepts the next link of the server. */

@@ -32,11 +32,13 @@ export const WELCOME = {
   proxy_secret: "secret",
   heartbeat_ms: 60_000,
   timeout_ms: 240_000,
-  dead_after_ms: 3000,
   max_message_bytes: 100_000,
 };
 
-/** A port that takes workers as a node does. The test reads and writes the frames of each link. */
+/**
+ * A port that takes workers as a node does. The test reads and writes the frames of each link.
+ * `link.frames` has no numbers of calls. `link.calls` has all numbered frames as `[number, frame]`.
+ */
 export async function scriptedNode(t, options) {
   const port = new WebSocketServer({ host: "127.0.0.1", port: 0, ...options });
   t.after(() => port.close());
@@ -44,12 +46,18 @@ export async function scriptedNode(t, options) {
   const links = [];
   port.on("connection", (ws) => {
     const frames = [];
+    const calls = [];
     const send = (...list) => ws.send(JSON.stringify([0, ...list]));
     ws.once("message", (hello) => {
       link.hello = JSON.parse(hello);
       links.push(link);
       ws.on("message", (text) => {
-        for (const frame of JSON.parse(text).slice(1)) {
+        const items = JSON.parse(text).slice(1);
+        for (const [at, frame] of items.entries()) {
+          if (typeof frame === "number") {
+            calls.push([frame, items[at + 1]]);
+            continue;
+          }
           link.isReleased ||= frame[0] === "release";
           if (frame[0] === "drain") send(["drained"]);
           else if (frame[0] === "release") send(["released"]);
@@ -61,7 +69,7 @@ export async function scriptedNode(t, options) {
       await until(`the frame ${kind}`, () => frames.some(([first]) => first === kind));
       return frames.splice(0, frames.findIndex(([first]) => first === kind) + 1).at(-1);
     };
-    const link = { ws, frames, send, take, hello: undefined, isReleased: false };
+    const link = { ws, frames, calls, send, take, hello: undefined, isReleased: false };
   });
   /** A worker gives a link up if its `welcome` is late, and opens another one. */
   function nextOpenLink() {
