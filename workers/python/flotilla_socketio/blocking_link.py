@@ -153,6 +153,9 @@ class BlockingUplink:
     def started_jobs(self) -> int:
         return self.threads.started_jobs
 
+    def calling_job(self) -> int:
+        return self.threads.calling_job()
+
     def serve(self, nodes: Nodes) -> None:
         """Serves until `is_stopping`. Raises `ConfigurationError` for a refusal before the first link."""
         self._native_id = threading.get_native_id()
@@ -242,9 +245,11 @@ class BlockingLink:
 
     def _linger(self, reader: Any) -> None:
         """Neither a greenlet nor a thread of python-engineio delays the exit."""
-        with contextlib.suppress(OSError, WebSocketException):
+        try:
             self._work_until(lambda: not self._core.should_linger, float("inf"))
             self._close()
+        except (OSError, WebSocketException):
+            self._core.note_failure()
         self._end(reader)
 
     def _close(self) -> None:

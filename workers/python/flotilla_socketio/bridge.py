@@ -16,15 +16,7 @@ from flotilla_worker.members import Members
 from flotilla_worker.namespaces import Namespaces
 from flotilla_worker.other_applications import OtherApplications
 from flotilla_worker.outbox import Outbox
-from flotilla_worker.payload import (
-    DIRECT,
-    Payload,
-    encode_frame,
-    frame_with_args,
-    room_name,
-    room_names,
-    socket_frame,
-)
+from flotilla_worker.payload import DIRECT, Payload, emit_frame, encode_frame, room_name, room_names
 from flotilla_worker.presence import Presence
 from flotilla_worker.program import program_name
 from flotilla_worker.recovery_checks import RecoveryChecks
@@ -33,7 +25,7 @@ from flotilla_worker.settings import ConfigurationError, Nodes
 from flotilla_worker.standby_emits import StandbyEmits
 
 from .contexts import inherit, running_context
-from .dispatcher import Dispatcher, Job
+from .dispatcher import Dispatcher, Job, close_room_frame
 from .kept_manager import NO_QUEUE, KeptManager
 from .middleware import Replay
 from .proxy import ClientPort
@@ -93,7 +85,8 @@ class Bridge:
         self.server = server
         self.runner = runner
         namespaces = Namespaces(lambda: {*server.handlers, *server.namespace_handlers, *server.namespaces})
-        self.nodes = Nodes(namespaces, program_name())
+        self.emits = StandbyEmits(log)
+        self.nodes = Nodes(namespaces, self.emits.calls, program_name())
         self.settings_check = SettingsCheck(options)
         self.nodes.check_settings = self.settings_check.answer
         self.nodes.extras["separate_sessions"] = True
@@ -117,7 +110,6 @@ class Bridge:
         self.standby = Standby(self)
         self.presence = Presence(log, can_await=server.is_asyncio_based())
         self.members = Members(lambda: self.is_heard)
-        self.emits = StandbyEmits(log)
         self.confirmations = Confirmations()
         # One item for each call of an event's handler that waits for a confirmation.
         self.waiting_events: list[RunningEvent] = []
@@ -319,9 +311,8 @@ class Bridge:
             and not (caller and caller.holds)
             and all(socket.rooms.keys().isdisjoint(excepted) for socket in sockets)
         ):
-            head = ("emit", sockets[0].namespace, rooms, [*excepted])
             flags = packet.flags | OWN_SOCKETS | (EXCEPT_SOCKETS if excepted else 0)
-            sockets[0].outbox.write(frame_with_args(head, packet.args, (flags, 0, 0)))
+            sockets[0].outbox.write(emit_frame(sockets[0].namespace, rooms, [*excepted], packet.args, flags))
             sockets = early
         for socket in sockets:
             self._send(socket, packet)
@@ -338,7 +329,7 @@ class Bridge:
         try:
             checks = self._check_of(socket)
             if not (checks and checks.take_emit(socket.number, packet.args, packet.flags, ask)):
-                self._send_frame(socket, socket_frame("send", socket.number, packet.args, (packet.flags, ask)))
+                self._send_frame(socket, socket.ref.send_frame(packet.args, packet.flags, ask))
         except Exception:
             self.callbacks.pop(ask, None)
             raise
@@ -383,7 +374,7 @@ class Bridge:
 
         def frame_except(names: list[str]) -> Payload:
             flags = packet.flags | (EXCEPT_SOCKETS if names else 0)
-            return frame_with_args(("emit", namespace, target, names), packet.args, (flags, ask, 0))
+            return emit_frame(namespace, target, names, packet.args, flags, ask)
 
         frame = self._filtered(frame_except(skip), session)
         if not (caller and is_held):
@@ -401,8 +392,7 @@ class Bridge:
             others = frame_except([*skip, caller.sid])
             own = None
             if is_recipient:
-                tail = (packet.flags, self._ask(packet.callback, caller))
-                own = socket_frame("send", caller.number, packet.args, tail)
+                own = caller.ref.send_frame(packet.args, packet.flags, self._ask(packet.callback, caller))
             return filtered(others, wanted) if wanted else others, own
 
         self._hold(caller, Held(frame, split, frozenset([*rooms, *skip]), True))
@@ -458,7 +448,7 @@ class Bridge:
                 event.has_changed_rooms = True
             # The rooms of a new socket take effect together with its connect.
             writes_early = writes_early and socket.phase not in (Phase.ADMITTING, *GONE)
-            frame = encode_frame(kind, socket.number, [name])
+            frame = socket.ref.frame(kind, [name])
             self._write_change(frame, socket.outbox.write, namespace, writes_early)
 
     def _selection(self, kind: str, sid: object, namespace: str, session: Filter | None, last: object) -> Payload:
@@ -478,7 +468,7 @@ class Bridge:
                 # The cluster cannot select a socket that is not connected yet.
                 if socket.holds:
                     socket.send("leave", names)
-            frame = encode_frame("sockets_leave", namespace, names, [], names)
+            frame = close_room_frame(namespace, names[0])
             self._write_change(frame, self.emits.write, namespace, writes_early=True)
 
     def _write_change(self, frame: Payload, write: Write, namespace: str, writes_early: bool) -> None:

@@ -1,5 +1,6 @@
 """The sockets of one link: turns the node's frames into calls of the application's handlers."""
 
+import contextlib
 import errno
 import json
 from collections.abc import Callable, Coroutine
@@ -26,7 +27,7 @@ from flotilla_worker.open_events import (
     OpenEvents,
 )
 from flotilla_worker.outbox import Outbox
-from flotilla_worker.payload import JSON_ERRORS, Frame, socket_frame
+from flotilla_worker.payload import JSON_ERRORS, Frame, Payload, ack_frame, encode_frame
 from flotilla_worker.presence import Batch
 from flotilla_worker.recovery_checks import RecoveryChecks
 from flotilla_worker.refusals import NodeWarning, send_refusal
@@ -179,7 +180,8 @@ class Dispatcher:
             case ["connected", *_]:
                 # The greeting travels with the `done` of this frame. Without both, the next worker greets.
                 with self._registry.lock:
-                    socket.release_held()
+                    socket.ref.is_connected = True
+                    socket.release_held(is_immediate=not self.reconnects)
                     if socket.phase is Phase.ACCEPTED:
                         socket.open()
                     if socket.can_recover:
@@ -196,12 +198,19 @@ class Dispatcher:
                     log.warning("python-socketio does not let socket %s enter the room of socket %s", socket.sid, room)
                     socket.send("leave", [room])
             case ["rooms", _, rooms, *_]:
-                self._registry.set_rooms(socket, rooms)
+                self._registry.set_rooms(socket, self._without_closed_rooms(socket, rooms))
             case ["session", _, session, *_]:
                 with self._registry.lock:
                     before = socket.shared.values
                     socket.shared.report(session, len(socket.sharers) == 1)
                     socket.follow_session(before)
+
+    def _without_closed_rooms(self, socket: Socket, rooms: list[str]) -> list[str]:
+        """The node lists a room until `close_room` is committed, which can wait for the quorum."""
+        added = [room for room in rooms if room not in socket.rooms]
+        removals = self.outbox.unsettled_removals() if added else set()
+        closed = {room for room in added if close_room_frame(socket.namespace, room).text in removals}
+        return [room for room in rooms if room not in closed]
 
     def _allows(self, attachments: int) -> bool:
         if not attachments or attachments <= max_attachments(self._server.packet_class):
@@ -237,7 +246,7 @@ class Dispatcher:
 
     def _add(self, connect: Connect) -> None:
         siblings = self._connections.get(connect.connection_number, [])
-        socket = Socket(self.outbox, connect, self._bridge.session_keys, siblings, self._is_placed)
+        socket = Socket(self.outbox, connect, self._bridge.session_keys, siblings, self._is_placed, self.reconnects)
         # With a kept queue, a connected socket has missed the packets of old servers while it had no worker.
         has_gap = self._bridge.kept and socket.origin is Origin.UNSERVED
         if has_gap or (socket.origin is Origin.TAKEN_OVER and self.reconnects):
@@ -256,7 +265,7 @@ class Dispatcher:
         self._sockets[socket.number] = socket
         self._connections.setdefault(socket.connection_number, socket.siblings).append(socket)
         if socket.is_checked:
-            self.checks.begin(socket.number)
+            self.checks.begin(socket.ref)
         self._submit(socket, self._admit, socket)
 
     def _forget(self, socket: Socket) -> None:
@@ -429,7 +438,9 @@ class Dispatcher:
                 self._save_with_rooms(socket)
             if ack and running.gets_ack and result is not self._server.not_handled:
                 answer = self._bridge.encode(arguments(result))
-                self.outbox.write(socket_frame("ack", socket.number, answer, (ack,)))
+                self.outbox.write(ack_frame(socket.number, answer, ack))
+            if self._bridge.session_keys and self.outbox.immediate_jobs:
+                self._share_as_effect(socket)
         except BaseException as error:
             self.events.fail(number, HANDLER_FAILED, error)
             if not isinstance(error, Exception):
@@ -439,6 +450,13 @@ class Dispatcher:
             socket.running_handlers.pop()
             self.events.finish(number)
         self.touch(socket)
+
+    def _share_as_effect(self, socket: Socket) -> None:
+        """A write of `save_data` is no immediate effect, and would be sent again although its event runs again."""
+        # `save_data` tries again, and logs the error.
+        with self._registry.lock, contextlib.suppress(*JSON_ERRORS, RuntimeError):
+            if socket.phase in SERVED:
+                socket.share_session()
 
     def _save_with_rooms(self, socket: Socket) -> None:
         """A join leaves at once. A join without rooms replicates what its handler has saved since then."""
@@ -579,6 +597,11 @@ class Dispatcher:
         return bool(self._bridge.standby.open_requests)
 
     def end(self, is_released: bool, is_stopping: bool) -> None:
+        # With this lock, each call for a socket either is kept, or finds the link closed and goes to the backlog.
+        with self._registry.lock:
+            if not is_released:
+                self.save_data()
+            self.outbox.close()
         self._bridge.unlink()
         self._bridge.standby.note_end_of_link()
         if self.outbox.has_lost_calls:
@@ -595,6 +618,10 @@ class Dispatcher:
                 self._end_in_order(socket, Cause.HANDED_OVER, HANDOVER, is_stopping)
             else:
                 self._end_in_order(socket, Cause.LINK_LOST, "transport close", is_stopping)
+
+
+def close_room_frame(namespace: str, room: str) -> Payload:
+    return encode_frame("sockets_leave", namespace, [room], [], [room])
 
 
 def lacks_method(server: Any, socket: Socket, event: object) -> bool:

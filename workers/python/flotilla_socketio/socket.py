@@ -39,10 +39,17 @@ class Held(NamedTuple):
 
 class Socket(Life):
     def __init__(
-        self, outbox: Outbox, connect: Connect, shared_keys: frozenset[str], siblings: list["Socket"], is_placed: bool
+        self,
+        outbox: Outbox,
+        connect: Connect,
+        shared_keys: frozenset[str],
+        siblings: list["Socket"],
+        is_placed: bool,
+        reconnects: bool,
     ) -> None:
         """The cluster gets the `shared_keys` of the session. `siblings` has the sockets of the connection."""
         self.outbox = outbox
+        self.ref = connect.ref(reconnects)
         self.number: int = connect.number
         self.connection_number: int = connect.connection_number
         self.sid: str = connect.sid
@@ -75,7 +82,7 @@ class Socket(Life):
         super().__init__(origin_of(connect), is_placed)
         # The emits of the `connect` handler, until the socket can receive them.
         self.held: list[Held] = []
-        self.own_room = OwnRoom(outbox, connect.number, connect.namespace, connect.sid)
+        self.own_room = OwnRoom(outbox, self.ref)
         # One item for each running handler of an event. Threads can share a list, but not a counter.
         self.running_handlers: list[str] = []
 
@@ -85,12 +92,12 @@ class Socket(Life):
         return self.phase is not (Phase.ADMITTING if self.origin is Origin.NEW else Phase.RESUMING)
 
     def send(self, kind: str, *elements: object) -> None:
-        self.outbox.send(kind, self.number, *elements)
+        self.outbox.write(self.ref.frame(kind, *elements))
 
-    def release_held(self) -> None:
+    def release_held(self, is_immediate: bool = False) -> None:
         held, self.held = self.held, []
         for item in held:
-            self.outbox.write(item.frame)
+            self.outbox.write(item.frame, is_immediate)
 
     def release_for_others(self, is_overtaken: Callable[[Held], bool]) -> None:
         """Releases the frames up to the last one that a change would overtake. This socket's copies still wait."""
@@ -215,12 +222,12 @@ class Socket(Life):
         text = to_json(data) if data else "{}"
         if text != self._saved_data:
             self._saved_data = text
-            self.outbox.write(Payload(f'["data",{self.number},{text}]'))
+            self.outbox.write(self.ref.data_frame(text))
 
     def report_unsaved(self) -> None:
         """Makes the cluster drop its outdated copy of the data, until the next `save_data` succeeds."""
         self._saved_data = ""
-        self.send("data_unsaved")
+        self.outbox.write(self.ref.data_frame(None))
 
 
 def can_recover(connect: Connect) -> bool:

@@ -4,6 +4,7 @@ A worker reports an event as done at its handler's first wait, in the same messa
 asyncio and greenlets show this wait. For a thread, the system's view of it does.
 """
 
+import importlib
 import math
 import sys
 import threading
@@ -65,7 +66,10 @@ class Submitted(NamedTuple):
 class Progress:
     """How far the thread of one job has come. Created in that thread."""
 
-    def __init__(self) -> None:
+    def __init__(self, job: int = 0, owner: object = None) -> None:
+        """`job` is the job's number, unless it has waited. `owner` is its thread or greenlet."""
+        self.job = job
+        self.owner = owner
         self.is_running = self.is_still = False
         self.sleeping_probes = 0
         # For a killed worker, a join or a leave counts as the first wait.
@@ -125,6 +129,7 @@ class Threads:
         self.deadlocks = DeadlockWatch()
         self._eio = eio
         self._has_greenlets = eio.async_mode != "threading"
+        self._caller = importlib.import_module("greenlet").getcurrent if self._has_greenlets else threading.get_ident
         # The jobs that are in no lane yet.
         self._submitted = deque[Submitted]()
         self._lanes: dict[Hashable, Lane] = {}
@@ -148,6 +153,12 @@ class Threads:
     def started_jobs(self) -> int:
         queues = (self._submitted, *(lane.jobs for lane in self._active))
         return min((jobs[0].number - 1 for jobs in queues if jobs), default=self.submitted_jobs)
+
+    def calling_job(self) -> int:
+        """A handler can pass its context variables on to another thread or greenlet."""
+        own = own_lane.get()
+        progress = own[0].progress if own else None
+        return progress.job if progress and progress.owner == self._caller() else 0
 
     def _fill_lanes(self) -> None:
         """Greenlets write during a turn, and `done` cannot leave out a frame. So their jobs must start in order.
@@ -370,7 +381,7 @@ class Threads:
                 taken = lane.jobs.popleft()
                 lane.is_exclusive = taken.is_exclusive
                 self._last_started_job = max(self._last_started_job, taken.number)
-                lane.progress, self._has_started_job = Progress(), True
+                lane.progress, self._has_started_job = Progress(taken.number, self._caller()), True
                 # After an exclusive job that has waited, no turn waits for the lane. Its next job must be watched.
                 self._active[lane] = None
                 return taken

@@ -2,41 +2,48 @@
 
 import logging
 
+from .kept_calls import MAX_BYTES, KeptCalls, limit_for
 from .outbox import Outbox
-from .payload import Payload
+from .payload import REMOVAL, Payload
 
-MAX_BYTES = 16 * 2**20
+FULL = "%d MiB of emits wait for a node of FLOTILLA_URL. Further %s are dropped"
 
 
 class Backlog:
-    """Its owner guards it with a lock."""
+    """Shares its limit with the kept calls. Its owner guards it with a lock."""
 
-    def __init__(self, log: logging.Logger) -> None:
+    def __init__(self, log: logging.Logger, calls: KeptCalls) -> None:
         self._log = log
+        self._calls = calls
         self._frames: list[Payload] = []
         self._bytes = 0
         self._dropped = 0
+        # The limits that have had their warning.
+        self._exceeded: set[int] = set()
 
     def __len__(self) -> int:
         return len(self._frames)
 
     @property
     def is_full(self) -> bool:
-        return self._bytes > MAX_BYTES
+        return self._bytes + self._calls.bytes > MAX_BYTES
 
     def add(self, frame: Payload) -> None:
-        if self.is_full:
-            self._dropped += 1
+        limit = limit_for(frame)
+        if self._bytes + self._calls.bytes <= limit:
+            self._frames.append(frame)
+            self._bytes += frame.size
             return
-        self._frames.append(frame)
-        self._bytes += frame.size
-        if self.is_full:
-            self._log.warning("16 MiB of emits wait for a node of FLOTILLA_URL. Further ones are dropped")
+        self._dropped += 1
+        if limit not in self._exceeded:
+            self._exceeded.add(limit)
+            self._log.warning(FULL, limit >> 20, "leaves and disconnects" if frame.call == REMOVAL else "ones")
 
     def move_to(self, outbox: Outbox) -> None:
         frames, self._frames, self._bytes = self._frames, [], 0
         outbox.dropped += self._dropped
         self._dropped = 0
+        self._exceeded.clear()
         for frame in frames:
             try:
                 outbox.write(frame)

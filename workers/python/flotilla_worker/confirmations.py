@@ -17,7 +17,7 @@ FIRST_ASK = 2**51
 TIMEOUT = 30
 LINK_ENDED = "the link has ended before the node confirmed a join or a leave"
 
-Write = Callable[[Payload], None]
+Write = Callable[[Payload], object]
 
 
 class Confirmation:
@@ -59,7 +59,7 @@ class Confirmations:
     def send(self, change: Payload, write: Write) -> Confirmation:
         """Writes the frame of a join or a leave, which has no `ask` yet."""
         ask, confirmation = self._add(Confirmation())
-        write(Payload(f"{change.text[:-1]},{ask}]"))
+        write(Payload(f"{change.text[:-1]},{ask}]", (), change.call, change.socket))
         return confirmation
 
     def barrier(self, write: Write, namespace: str) -> Confirmation:

@@ -2,7 +2,7 @@
 
 from typing import Any, NamedTuple
 
-from .payload import Frame
+from .payload import Frame, SocketRef
 
 
 class Connect(NamedTuple):
@@ -20,6 +20,8 @@ class Connect(NamedTuple):
     check: str | None
     # Sockets of a connection with equal tags have one session in the cluster.
     session_tag: object
+    has_recovery: bool
+    claim: str | None
 
     @classmethod
     def read(cls, frame: Frame) -> "Connect":
@@ -38,4 +40,12 @@ class Connect(NamedTuple):
             session=rest[0] if rest else {},
             check=login.get("check"),
             session_tag=login.get("session"),
+            has_recovery=bool(login.get("recovery")),
+            claim=login.get("claim"),
         )
+
+    def ref(self, reconnects: bool) -> SocketRef:
+        """`reconnects` says whether a handover closes the connections."""
+        name = (self.namespace, self.sid, self.claim)
+        is_connected = self.stage > 0 and not self.check
+        return SocketRef(self.number, name, is_connected, keeps_data=reconnects and self.has_recovery)

@@ -13,7 +13,7 @@ from .members import FIRST_ASK, Members
 from .open_events import CONNECTION_FAILED, HANDLER_FAILED, LOGIN_FAILED, NO_LISTENER, SOCKET_ENDED, OpenEvents
 from .other_applications import OtherApplications
 from .outbox import Outbox
-from .payload import JSON_ERRORS, Frame, encode_args, socket_frame
+from .payload import JSON_ERRORS, Frame, ack_frame, encode_args
 from .presence import Batch, Presence
 from .questions import Questions
 from .refusals import NodeWarning, send_refusal
@@ -135,7 +135,7 @@ class Dispatcher:
         socket = Socket(connect, self.parts)
         self._sockets[connect.number] = socket
         if connect.check:
-            self.parts.checks.begin(connect.number)
+            self.parts.checks.begin(socket._ref)
         self._spawn(self._admit(socket))
 
     def _receive_for(self, socket: Socket, frame: Frame) -> None:
@@ -151,6 +151,7 @@ class Dispatcher:
                 else:
                     self.events.drop(socket.number, NO_LISTENER, event)
             case ["connected", *_]:
+                socket._ref.is_connected = True
                 socket._life.open()
                 self._spawn(self._handle(socket, "connection", []))
             case ["disconnected", _, reason, *_]:
@@ -185,7 +186,7 @@ class Dispatcher:
             result = await self._call(socket, event, args)
             if ack:
                 values = () if result is None else result if isinstance(result, tuple) else (result,)
-                self.outbox.write(socket_frame("ack", socket.number, encode_args(values), (ack,)))
+                self.outbox.write(ack_frame(socket.number, encode_args(values), ack))
         except BaseException as error:
             self.events.fail(number, HANDLER_FAILED, error)
             if not isinstance(error, Exception):
@@ -302,6 +303,7 @@ class Dispatcher:
         return False
 
     def end(self, is_released: bool, is_stopping: bool) -> None:
+        self.outbox.close()
         self._on_end()
         self.questions.abandon()
         self._members.note_end_of_link()

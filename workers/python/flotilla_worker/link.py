@@ -190,6 +190,7 @@ class Uplink:
         self.started_jobs = 0
         self.is_exiting = False
         self._tasks: set[asyncio.Task[None]] = set()
+        self._last_started: asyncio.Task[None] | None = None
         self._link: Link | None = None
         self._is_stopping = False
         self._has_stopped = False
@@ -218,6 +219,7 @@ class Uplink:
         # Handlers can compute before their first wait, and after their last one.
         self._report_progress()
         self.started_jobs = number
+        self._last_started = asyncio.current_task()
         try:
             await work
         except SystemExit as request:
@@ -227,7 +229,16 @@ class Uplink:
             # Without its `done`, the event would also end the next worker.
             self._exit = request
             self.stop()
+        finally:
+            self._last_started = None
         self._report_progress()
+
+    def calling_job(self) -> int:
+        """A job that has waited continues only after its turn, so the last one that has started is enough."""
+        try:
+            return self.started_jobs if self._last_started and self._last_started is asyncio.current_task() else 0
+        except RuntimeError:  # The caller is another thread.
+            return 0
 
     def write_at_once(self) -> None:
         if self._link:
@@ -366,6 +377,8 @@ class Link:
 
     def _note_last_input(self) -> None:
         if not self._writing.is_open:
+            if self._is_lingering:
+                self.core.note_failure()
             self.end_lingering()
         elif (self._writing.unread_messages or self.core.has_frames) and all(task.done() for task in self._tasks):
             self._tasks = {self._loop.create_task(self._read_answers())}

@@ -13,7 +13,6 @@ from typing import Any, NamedTuple, Protocol
 
 from .backlog_report import BacklogReport
 from .liveness import Liveness
-from .lost_link import LostLink
 from .open_events import OpenEvents
 from .outbox import Message, Outbox
 from .payload import Frame, to_json
@@ -95,7 +94,7 @@ class Receiver(Protocol):
         """Ends all sockets in this worker."""
 
     def end(self, is_released: bool, is_stopping: bool) -> None:
-        """Called when the link has closed, after a handover or without one. Includes `let_go`."""
+        """Called when the link has closed, after a handover or without one. Closes the outbox. Includes `let_go`."""
 
 
 OpenReceiver = Callable[[Node, Outbox], Receiver]
@@ -121,6 +120,9 @@ class Host(Protocol):
     @property
     def started_jobs(self) -> int:
         """Up to this number, all jobs have had their turn."""
+
+    def calling_job(self) -> int:
+        """The number of the job that calls, up to its first wait. It is 0 in the tasks and threads of a job."""
 
 
 class Wait(NamedTuple):
@@ -153,7 +155,8 @@ class LinkCore:
         self._has_placement = bool(node.welcome.get("placement"))
         self._ended_at = -math.inf
         nodes.placement = node.welcome.get("placement")
-        self._outbox = Outbox(node.welcome["max_message_bytes"], wake)
+        self._outbox = Outbox(node.welcome["max_message_bytes"], wake, nodes.calls, host.calling_job)
+        self._outbox.resend(node.welcome.get("settled"))
         self._backlog = BacklogReport(self._outbox)
         self._welcome = node.welcome
         # The node limits the frames that are not done.
@@ -211,7 +214,11 @@ class LinkCore:
         ticket = None
         for frame in frames:
             kind = frame[0]
-            if kind == "move" and self._move is Move.NONE and not self.is_leaving:
+            if kind == "settled":
+                self._outbox.settle(frame[1])
+            elif kind == "fenced":
+                self._nodes.calls.note_fenced()
+            elif kind == "move" and self._move is Move.NONE and not self.is_leaving:
                 self._move = Move.DIALLING
                 ticket = frame[1]
                 self.is_return = frame[2:3] == ["preferred"]
@@ -250,15 +257,19 @@ class LinkCore:
                 break
             previous = kind
             has_events |= kind == "event"
-            self._turn.append(self._host.submitted_jobs)
+            self._turn.append(jobs := self._host.submitted_jobs)
             if kind in ("drained", "released"):
                 self._steps.add(kind)
             self._pass_on(self._inbox.popleft())
+            # Only the last job counts: a `connect` may first end an older socket, which no other worker would do.
+            if kind in REPEATED_FRAMES and not self._receiver.reconnects and self._host.submitted_jobs > jobs:
+                self._outbox.immediate_jobs.add(self._host.submitted_jobs)
         self._turn_size = len(self._turn)
 
     def end_turn(self) -> None:
         self._handled += len(self._turn)
         self._turn.clear()
+        self._outbox.immediate_jobs.clear()
         self.turn_seconds = self._clock() - self._turn_began
         if self._turn_size >= FIRST_TURN_FRAMES:
             self._large_turn_at = self._turn_began
@@ -273,12 +284,19 @@ class LinkCore:
         Each client's node gives its events to the next worker. But the node of this link may be dead, and then no
         other worker gets the events of its clients.
         """
+        self.note_failure()
         for frame in self._inbox:
             if frame[0] == "resumed":
                 self._pass_on(frame)
         if count := self._skipped_events + self._count_local_events():
             log.warning(LEFT_EVENTS, count)
         self._inbox.clear()
+
+    def note_failure(self) -> None:
+        """A node that stops has read all calls before its `released`, and may then close the link."""
+        self._nodes.calls.has_failed = not {"stopping", "released"} <= self._steps
+        if self.is_lingering:
+            self._nodes.calls.note_stop()
 
     def _count_local_events(self) -> int:
         return sum(frame[0] == "event" and self._receiver.is_local(frame[1]) for frame in self._inbox)
@@ -304,6 +322,10 @@ class LinkCore:
             self._receiver.save_data()
         started = bisect.bisect_left(self._turn, self._host.started_jobs) if self._turn and not self.is_lingering else 0
         del self._turn[:started]
+        if started:
+            # The later effects of these jobs leave after their `done`.
+            last = self._turn[0] if self._turn else math.inf
+            self._outbox.immediate_jobs = {job for job in self._outbox.immediate_jobs if job > last}
         handled, self._handled = self._handled + started, 0
         return self._with_reports(self._outbox.take_messages(handled))
 
@@ -402,8 +424,7 @@ class LinkCore:
         """Called when the reader has stopped."""
         self._ended_at = self._clock()
         self.liveness.note_awake(self._ended_at)
-        self._nodes.lost_link = None if "released" in self._steps else LostLink(self._welcome)
-        self._outbox.close()
+        self._nodes.lost_link = None if "released" in self._steps else self._welcome["link"]
         self._receiver.events.note_end_of_link()
         self._receiver.end("released" in self._steps, self._host.is_stopping)
 

@@ -4,10 +4,12 @@ import threading
 import time
 from collections.abc import Callable
 
-from .payload import Payload, encode_frame
+from .kept_calls import Entry, KeptCalls
+from .payload import REMOVAL, Payload, encode_frame
+from .settings import log
 
-# Room in a message for its brackets.
-ENVELOPE_BYTES = 32
+# Room in a message for its brackets and the number of one call, and for each further number.
+ENVELOPE_BYTES, NUMBER_BYTES = 32, 17
 # A sender that can wait lets the link write when this much has gathered.
 FULL_BYTES = 2**18
 # The highest value of `gateway.max_message_bytes`.
@@ -20,8 +22,10 @@ Message = list[str | bytes]
 
 
 class Outbox:
-    def __init__(self, max_bytes: int, wake: Callable[[], None]) -> None:
-        """`wake` is called when the outbox is no longer empty."""
+    def __init__(
+        self, max_bytes: int, wake: Callable[[], None], calls: KeptCalls, calling_job: Callable[[], int]
+    ) -> None:
+        """`wake` is called when the outbox is no longer empty. For `calling_job`, see `Host`."""
         self.max_bytes = max_bytes
         self.wake = wake
         self.is_closed = False
@@ -29,7 +33,11 @@ class Outbox:
         self.dropped = 0
         # Whether `close` has dropped a call of the application.
         self.has_lost_calls = False
-        self._frames: list[Payload] = []
+        # The jobs whose frames will leave with the `done` of their event. Without that, the next worker runs them.
+        self.immediate_jobs: set[int] = set()
+        self._calls = calls
+        self._calling_job = calling_job
+        self._frames: list[Entry] = []
         self._bytes = 0
         self._first_frame_at = 0.0
         # The same two values for the messages that the link has taken, but not yet written.
@@ -48,20 +56,47 @@ class Outbox:
             since = self._first_taken_frame_at if self._taken_bytes else self._first_frame_at
         return size, max(now - since, 0) if size else 0
 
-    def send(self, *elements: object) -> None:
-        self.write(encode_frame(*elements))
+    def send(self, kind: str, *elements: object) -> None:
+        self.write(encode_frame(kind, *elements))
 
-    def write(self, frame: Payload) -> None:
+    def write(self, frame: Payload, is_immediate: bool = False) -> bool:
+        """Returns false if the link has ended. `is_immediate` marks an immediate effect that no job writes."""
         size = self.check(frame)
         with self._lock:
             if self.is_closed:
-                return
-            self._frames.append(frame)
+                return False
+            # The lock keeps the numbers in order, and the `done` of an immediate effect cannot leave meanwhile.
+            is_kept = frame.call == REMOVAL or (
+                frame.call
+                and not is_immediate
+                and (not frame.socket or frame.socket.is_connected)
+                and not (self.immediate_jobs and self._calling_job() in self.immediate_jobs)
+            )
+            self._frames.append(self._calls.add(frame, size) if is_kept else (frame, size, 0))
             self._bytes += size
             if is_first := len(self._frames) == 1:
                 self._first_frame_at = time.monotonic()
         if is_first:
             self.wake()
+        return True
+
+    def resend(self, settled: int | None) -> None:
+        """Takes `settled` of the `welcome`, before any other frame is written."""
+        self._first_frame_at = time.monotonic()
+        for entry in self._calls.begin_link(settled):
+            try:
+                self._bytes += self.check(entry[0])
+                self._frames.append(entry)
+            except ValueError as error:
+                log.warning("an emit was dropped: %s", error)
+
+    def settle(self, number: int) -> None:
+        with self._lock:
+            self._calls.settle(number)
+
+    def unsettled_removals(self) -> set[str]:
+        with self._lock:
+            return self._calls.removals()
 
     def check(self, frame: Payload) -> int:
         """Returns the size of a frame, or raises `ValueError` if the node would end the link because of it."""
@@ -83,28 +118,35 @@ class Outbox:
             self._taken_bytes, self._bytes = self._bytes, 0
             self._first_taken_frame_at = self._first_frame_at
         if done:
-            frames.append(Payload(f'["done",{done}]'))
-        groups: list[list[Payload]] = []
-        sizes: list[int] = []
-        for frame in frames:
-            frame_size = frame.size + 1
-            if not sizes or sizes[-1] + frame_size > self.max_bytes:
-                groups.append([])
-                sizes.append(ENVELOPE_BYTES)
-            groups[-1].append(frame)
-            sizes[-1] += frame_size
-        return [(as_message(group), size) for group, size in zip(groups, sizes, strict=True)]
+            text = f'["done",{done}]'
+            frames.append((Payload(text), len(text), 0))
+        messages: list[tuple[Message, int]] = []
+        texts: list[str] = []
+        attachments: list[bytes] = []
+        total = ENVELOPE_BYTES
+        for frame, size, number in frames:
+            needed = size + (NUMBER_BYTES if number else 1)
+            if total + needed > self.max_bytes and texts:
+                messages.append((as_message(texts, attachments), total))
+                texts, attachments, total = [], [], ENVELOPE_BYTES
+            if number:
+                texts.append(str(number))
+            texts.append(frame.text)
+            attachments += frame.attachments
+            total += needed
+        if texts:
+            messages.append((as_message(texts, attachments), total))
+        return messages
 
     def note_written(self, size: int) -> None:
         self._taken_bytes = max(self._taken_bytes - size, 0)
 
     def close(self) -> None:
-        """Drops the frames that were not sent: the next worker gets their events again."""
+        """Drops the unsent frames. The next link sends the kept calls, and the next worker gets the open events."""
         with self._lock:
-            self.has_lost_calls |= any(frame.text.startswith(CALLS) for frame in self._frames)
+            self.has_lost_calls |= any(frame.text.startswith(CALLS) for frame, _, _ in self._frames)
             self.is_closed, self._frames, self._bytes = True, [], 0
 
 
-def as_message(frames: list[Payload]) -> Message:
-    attachments = [attachment for frame in frames for attachment in frame.attachments]
-    return [f"[{len(attachments)},{','.join(frame.text for frame in frames)}]", *attachments]
+def as_message(texts: list[str], attachments: list[bytes]) -> Message:
+    return [f"[{len(attachments)},{','.join(texts)}]", *attachments]

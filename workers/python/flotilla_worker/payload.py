@@ -5,6 +5,7 @@ import json
 import math
 import numbers
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from decimal import Context, Decimal
 from typing import Any, NamedTuple
 
@@ -14,6 +15,13 @@ Binary = bytes | bytearray | memoryview
 ONE_ROOM = (str, bytes, bytearray, memoryview, dict)
 # The flag of `send` and `emit` for direct delivery.
 DIRECT = 16
+# An emit with one of these flags is never sent again: volatile, for own sockets, direct, and from a check.
+UNKEPT_FLAGS = 1 | 4 | DIRECT | 32
+# The values of `Payload.call`. An enum would cost each emit more time.
+NO_CALL, CALL, REMOVAL = range(3)
+# The frames for a target, and those for one socket, that a worker keeps. `emit`, `send` and `data` have further rules.
+TARGET_CALLS = {"sockets_join": CALL, "sockets_leave": REMOVAL, "sockets_disconnect": REMOVAL}
+SOCKET_CALLS = {"join": CALL, "set_session": CALL, "leave": REMOVAL, "disconnect": REMOVAL}
 # What `to_json` raises.
 JSON_ERRORS = (TypeError, ValueError, RecursionError)
 
@@ -25,11 +33,39 @@ class Payload(NamedTuple):
 
     text: str
     attachments: Sequence[bytes] = ()
+    # Whether `KeptCalls` may send this frame again on a later link.
+    call: int = NO_CALL
+    socket: "SocketRef | None" = None
 
     @property
     def size(self) -> int:
         size = len(self.text) if self.text.isascii() else len(self.text.encode())
         return size + sum(map(len, self.attachments)) if self.attachments else size
+
+
+@dataclass(slots=True)
+class SocketRef:
+    """Encodes the frames for one socket."""
+
+    number: int
+    # The namespace, id and claim, which replace the number on a later link.
+    name: tuple[str, str, str | None]
+    # False until the socket is connected, or has passed the check of its recovery.
+    is_connected: bool
+    # Whether the frames `data` and `data_unsaved` are calls.
+    keeps_data: bool
+
+    def frame(self, kind: str, *elements: object) -> Payload:
+        return Payload(to_json((kind, self.number, *elements)), (), SOCKET_CALLS.get(kind, NO_CALL), self)
+
+    def send_frame(self, args: Payload, flags: int, ask: int) -> Payload:
+        text = f'["send",{self.number},{args.text},{len(args.attachments)},{flags},{ask}]'
+        return Payload(text, args.attachments, NO_CALL if ask or flags & UNKEPT_FLAGS else CALL, self)
+
+    def data_frame(self, text: str | None) -> Payload:
+        """`None` stands for data that the worker cannot send."""
+        text = f'["data_unsaved",{self.number}]' if text is None else f'["data",{self.number},{text}]'
+        return Payload(text, (), CALL if self.keeps_data else NO_CALL, self)
 
 
 def placeholder(value: Binary, attachments: list[bytes]) -> object:
@@ -48,22 +84,17 @@ def encode_args(args: Sequence[object]) -> Payload:
     return Payload(json.dumps(args, separators=(",", ":"), allow_nan=False, default=detach), attachments)
 
 
-def encode_frame(*elements: object) -> Payload:
-    return Payload(to_json(elements))
+def encode_frame(kind: str, *elements: object) -> Payload:
+    return Payload(to_json((kind, *elements)), (), TARGET_CALLS.get(kind, NO_CALL))
 
 
-def frame_with_args(head: Sequence[object], args: Payload, tail: Sequence[int]) -> Payload:
-    """The frame `[*head, args, k, *tail]`."""
-    return _with_args(to_json(head)[:-1], args, tail)
+def emit_frame(namespace: str, rooms: list[str], skip: list[str], args: Payload, flags: int, ask: int = 0) -> Payload:
+    text = f"{to_json(('emit', namespace, rooms, skip))[:-1]},{args.text},{len(args.attachments)},{flags},{ask},0]"
+    return Payload(text, args.attachments, NO_CALL if ask or flags & UNKEPT_FLAGS else CALL)
 
 
-def socket_frame(kind: str, number: int, args: Payload, tail: Sequence[int]) -> Payload:
-    """The frame `[kind, number, args, k, *tail]`. Without `to_json`, this takes 0.6 of the time."""
-    return _with_args(f'["{kind}",{number}', args, tail)
-
-
-def _with_args(start: str, args: Payload, tail: Sequence[int]) -> Payload:
-    return Payload(f"{start},{args.text},{len(args.attachments)},{','.join(map(str, tail))}]", args.attachments)
+def ack_frame(socket: int, args: Payload, ack: int) -> Payload:
+    return Payload(f'["ack",{socket},{args.text},{len(args.attachments)},{ack}]', args.attachments)
 
 
 def parse_message(text: str | bytes) -> tuple[int, list[Frame]]:

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
-from .lost_link import LostLink
+from .kept_calls import KeptCalls
 from .namespaces import Namespaces
 from .payload import to_json
 from .preferred_node import find_preferred_url
@@ -118,9 +118,12 @@ class Nodes:
     # Whether any node has welcomed this process. From then on, its options cannot end it.
     was_welcomed: ClassVar[bool] = False
 
-    def __init__(self, namespaces: Namespaces, program: str, url: str | None = None, key: str | None = None) -> None:
+    def __init__(
+        self, namespaces: Namespaces, calls: KeptCalls, program: str, url: str | None = None, key: str | None = None
+    ) -> None:
         check_compatibility()
         self.namespaces = namespaces
+        self.calls = calls
         # Further fields of the hello.
         self.extras: dict[str, object] = {"program": program} if program else {}
         # Takes the frame `settings`, and returns the element of `options`. Only Socket.IO servers have options.
@@ -142,8 +145,8 @@ class Nodes:
         self._preferred = find_preferred_url(urls)
         # The URL that the next link tries first.
         self.first_choice = self._preferred
-        # The last link, if it has ended without a handover. The cluster may not have noticed that yet.
-        self.lost_link: LostLink | None = None
+        # The name of the last link, if it has ended without a handover. The cluster may not have noticed that yet.
+        self.lost_link: str | None = None
         # `placement` in the welcome of the present link.
         self.placement: str | None = None
         self._failures = 0
@@ -184,6 +187,7 @@ class Nodes:
             "application": os.environ.get("FLOTILLA_APPLICATION", ""),
             "package": f"python {VERSION}",
             "admits": True,
+            "calls": self.calls.hello(is_move=ticket is not None),
             "last_changes": True,
             "lease": True,
             "moves": True,
@@ -196,7 +200,7 @@ class Nodes:
         if ticket is not None:
             return to_json(hello | {"namespaces": self.namespaces.current(), "ticket": ticket})
         if self.lost_link is not None:
-            hello |= self.lost_link.hello
+            hello["replaces"] = self.lost_link
         elif self.check_settings and not Nodes.was_welcomed:
             hello["checks_settings"] = True
         return to_json(hello | {"namespaces": self.namespaces.for_hello()})
@@ -238,7 +242,6 @@ class Nodes:
             raise ConfigurationError(fault) from None
         if not fault and time.monotonic() < self._restart_ends_at:
             return PROBE_PAUSE
-        note = self.lost_link.note_failure(error) if self.lost_link and self._failures == 0 else ""
         self._failures += 1
         self._timeouts += isinstance(error, TimeoutError)
         if fault and fault not in self._logged_faults:
@@ -247,7 +250,7 @@ class Nodes:
             log.warning("no link: %s", fault)
         elif not fault and self._failures <= self._count:
             self.has_warned = True
-            log.warning("no link to the node at %s: %s%s", node, describe(error), note)
+            log.warning("no link to the node at %s: %s", node, describe(error))
         return min(0.05 * self._failures, 1) * random.uniform(0.5, 1)
 
 

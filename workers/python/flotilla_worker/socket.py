@@ -13,7 +13,7 @@ from .guests import OwnRoom
 from .late_emits import LateEmits
 from .life import GONE, Cause, Effect, Fate, Life, Origin, Phase, fate
 from .outbox import Outbox
-from .payload import DIRECT, JSON_ERRORS, Payload, encode_args, encode_frame, room_names, socket_frame, to_json
+from .payload import DIRECT, JSON_ERRORS, encode_args, room_names, to_json
 from .questions import Questions
 from .recovery_checks import RecoveryChecks
 from .refusals import ClusterError
@@ -58,7 +58,8 @@ class Socket:
         # Grows with each move of this client's placement key. A database can refuse late writes by it.
         self.epoch: int | None = connect.connection.get("epoch")
         self.rooms: set[str] = {connect.sid, *connect.rooms}
-        self.own_room = OwnRoom(link.outbox, connect.number, connect.namespace, connect.sid)
+        self._ref = connect.ref(reconnects=False)
+        self.own_room = OwnRoom(link.outbox, self._ref)
         self.own_room.note(connect.sid in connect.rooms)
         self.data: dict[str, Any] = connect.data
         self.number: int = connect.number
@@ -84,7 +85,7 @@ class Socket:
         flags = DIRECT if direct else 0
         payload = encode_args((event, *args))
         if not (self._link.checks.open and self._link.checks.take_emit(self.number, payload, flags, 0)):
-            self._outbox.write(socket_frame("send", self.number, payload, (flags, 0)))
+            self._outbox.write(self._ref.send_frame(payload, flags, 0))
         self._link.note_emit()
 
     async def drain(self) -> bool:
@@ -109,7 +110,7 @@ class Socket:
         if not self.connected:
             raise ConnectionError("the socket is not connected")
         with self._link.questions.open() as (ask, answer):
-            self._outbox.write(socket_frame("send", self.number, encode_args((event, *args)), (0, ask)))
+            self._outbox.write(self._ref.send_frame(encode_args((event, *args)), 0, ask))
             return await answer
 
     def join(self, *rooms: object) -> Confirmation:
@@ -135,7 +136,7 @@ class Socket:
         if self._outbox.is_closed:
             failure = ClusterError("the link of this socket has ended", "Unreachable") if kind == "join" else None
             return Confirmation.immediate(failure)
-        return self._link.confirmations.send(encode_frame(kind, self.number, names), self._outbox.write)
+        return self._link.confirmations.send(self._ref.frame(kind, names), self._outbox.write)
 
     @property
     def session(self) -> Mapping[str, Any]:
@@ -160,7 +161,7 @@ class Socket:
         if not all(isinstance(key, str) for key in (*values, *remove)):
             raise TypeError("The keys of a session are strings")
         if fate(Effect.SESSION) is Fate.SEND:
-            self._outbox.send("set_session", self.number, values, remove)
+            self._outbox.write(self._ref.frame("set_session", values, remove))
             self.session_copy.write(values, remove)
 
     def disconnect(self, *, close: bool = False) -> None:
@@ -174,7 +175,7 @@ class Socket:
             if close:
                 self._outbox.send("close", self.connection_number)
         else:
-            self._outbox.send("disconnect", self.number, close)
+            self._outbox.write(self._ref.frame("disconnect", close))
 
     def save_data(self) -> None:
         """Sends `data` to the node. Needed only for a change outside this socket's handlers.
@@ -186,7 +187,7 @@ class Socket:
         except JSON_ERRORS:
             if not self._send_savable_keys() and self._saved_data:
                 self._saved_data = ""
-                self._outbox.send("data_unsaved", self.number)
+                self._outbox.write(self._ref.data_frame(None))
             raise
 
     def _send_savable_keys(self) -> bool:
@@ -204,5 +205,5 @@ class Socket:
         # A recovery must not restore what a `disconnect` handler has changed.
         if text == self._saved_data or self._life.cause is Cause.DISCONNECTED:
             return
-        self._outbox.write(Payload(f'["data",{self.number},{text}]'))
+        self._outbox.write(self._ref.data_frame(text))
         self._saved_data = text

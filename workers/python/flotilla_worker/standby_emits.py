@@ -6,6 +6,7 @@ import threading
 from typing import Any
 
 from .backlog import Backlog
+from .kept_calls import KeptCalls
 from .outbox import Outbox
 from .payload import Payload
 from .settings import ConfigurationError
@@ -35,9 +36,10 @@ class StandbyEmits:
             raise ConfigurationError(f"FLOTILLA_STANDBY_EMITS is {choice!r}. Set it to local or cluster")
         self.worker_count = 1
         self.takeover = Takeover(log)
+        self.calls = KeptCalls(log)
         self._is_local, self._should_warn = choice == "local", not choice
         self._log = log
-        self._backlog = Backlog(log)
+        self._backlog = Backlog(log, self.calls)
         self._outbox: Outbox | None = None
         self._is_single = self._has_key = self._has_let_go = False
         # By the last lease. A standby stays one while it has no link.
@@ -59,7 +61,7 @@ class StandbyEmits:
     @property
     def is_full(self) -> bool:
         """Whether the next frame is dropped, because too many wait for a link."""
-        return self._backlog.is_full
+        return self._backlog.is_full and not self._open_outbox()
 
     def _open_outbox(self) -> Outbox | None:
         if self._outbox and not self._outbox.is_closed and (not self._is_local or not self._is_single or self._has_key):
@@ -97,6 +99,7 @@ class StandbyEmits:
     def note_stop(self) -> None:
         with self._lock:
             self._has_stopped = True
+            self.calls.note_stop()
             if self._is_single and self._is_local and self._backlog:
                 self._has_reported_loss = True
                 self._log.warning(UNSENT, len(self._backlog))
@@ -110,7 +113,7 @@ class StandbyEmits:
 
     def _settle_backlog(self) -> None:
         if self.is_muted:
-            self._backlog = Backlog(self._log)
+            self._backlog = Backlog(self._log, self.calls)
         elif outbox := self._open_outbox():
             self._backlog.move_to(outbox)
 
@@ -120,9 +123,9 @@ class StandbyEmits:
             if self._is_standby and self._should_warn and self.worker_count > 1:
                 self._should_warn = False
                 self._log.warning("%s", STANDBY_EMITS)
-            if outbox := self._open_outbox():
-                outbox.write(frame)
-            elif not self.is_muted:
+            outbox = self._open_outbox()
+            # Another thread can close the outbox at any time.
+            if not (outbox and outbox.write(frame)) and not self.is_muted:
                 self._backlog.add(frame)
             if self._has_stopped and not self.is_muted and not self._open_outbox():
                 self.report_loss()

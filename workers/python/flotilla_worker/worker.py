@@ -17,7 +17,7 @@ from .link_reports import LinkReports
 from .members import Members, RoomMember, member_rooms, wait_with_asyncio
 from .namespaces import Namespaces, check_namespace
 from .outbox import Outbox
-from .payload import DIRECT, Payload, encode_args, encode_frame, frame_with_args, room_names
+from .payload import DIRECT, Payload, emit_frame, encode_args, encode_frame, room_names
 from .presence import P, Presence, check_handler
 from .program import program_name
 from .session import Filter, filtered
@@ -90,9 +90,9 @@ class Worker:
         """
         if to is None:
             log.warning("emit(%r, to=None) reaches nobody. To reach the whole namespace, leave `to` out", event)
-        head = ("emit", namespace, room_names(to), room_names(skip))
         flags = DIRECT if direct else 0
-        self._write(frame_with_args(head, encode_args((event, *args)), (flags, 0, 0)), session)
+        frame = emit_frame(namespace, room_names(to), room_names(skip), encode_args((event, *args)), flags)
+        self._write(frame, session)
         self._note_emit()
 
     def _note_emit(self) -> None:
@@ -241,7 +241,7 @@ class Worker:
         self._is_serving, self._fetches = True, Fetches(self.linked)
         self._runs.note_loop()
         try:
-            self._nodes = Nodes(self._namespaces, self._program, self._url, self._key)
+            self._nodes = Nodes(self._namespaces, self._emits.calls, self._program, self._url, self._key)
             await self._uplink.serve(self._nodes)
         finally:
             self._is_serving = False

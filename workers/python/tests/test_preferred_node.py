@@ -4,9 +4,10 @@ import json
 
 import pytest
 
+from flotilla_worker.kept_calls import KeptCalls
 from flotilla_worker.namespaces import Namespaces
 from flotilla_worker.preferred_node import find_preferred_url
-from flotilla_worker.settings import Nodes
+from flotilla_worker.settings import Nodes, log
 
 FIRST = "ws://a:6001/v1/workers"
 SECOND = "ws://a:6002/v1/workers"
@@ -17,7 +18,7 @@ URLS = [FIRST, SECOND, IPV6, LONG_PATH, SHORT_PATH]
 
 
 def new_nodes():
-    return Nodes(Namespaces(list), "", ",".join(URLS))
+    return Nodes(Namespaces(list), KeptCalls(log), "", ",".join(URLS))
 
 
 @pytest.fixture

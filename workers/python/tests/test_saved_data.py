@@ -16,7 +16,7 @@ UNSAVED = ["data_unsaved", 1]
 
 class Client:
     def __init__(self, data):
-        self.outbox = Outbox(2**20, wake=lambda: None)
+        self.outbox = Outbox(2**20, wake=lambda: None, calls=Mock(), calling_job=Mock())
         link = LinkParts(self.outbox, Mock(), Mock(), note_emit=Mock(), is_placed=False)
         self.socket = Socket(Connect.read(["connect", 1, 1, "sid", "/", 0, {}, {}, [], data, {}, {}]), link)
 

@@ -21,7 +21,7 @@ class LinkedWorker:
         self.worker = Worker()
         self.worker.on("say", namespace="/chat")(print)
         self.worker._nodes = Mock()
-        self.outbox = Outbox(2**20, wake=lambda: None)
+        self.outbox = Outbox(2**20, wake=lambda: None, calls=self.worker._emits.calls, calling_job=Mock())
         self.dispatcher = self.worker._open(Node("ws://a:6001/v1/workers", "127.0.0.1", WELCOME), self.outbox)
         asyncio.run(self.connect())
 
