@@ -7,23 +7,16 @@ const { randomUUID } = require("node:crypto");
 /** A transient frame gets no number. A removal is a leave or a disconnect. */
 const Kind = { TRANSIENT: 0, EFFECT: 1, REMOVAL: 2 };
 
-/**
- * @typedef {object} Call
- * @property {string} frame as JSON text
- * @property {readonly Buffer[]} attachments
- * @property {number} kind
- * @property {number} bytes
- * @property {{ namespace: string, id: string, claim: string | null }} [socket] if the frame has a socket's number
- */
+/** @typedef {{ namespace: string, id: string, claim: string | null }} SocketName */
 
 /**
  * The number of a socket is valid only on its link.
- * @param {Call} call
+ * @param {string} frame as JSON text
+ * @param {SocketName} [socket] if the frame has the number of a socket
  */
-function frameForNextLink({ frame, socket }) {
-  return socket
-    ? frame.replace(/,\d+/, () => `,${JSON.stringify([socket.namespace, socket.id, socket.claim])}`)
-    : frame;
+function frameForNextLink(frame, socket) {
+  if (!socket) return frame;
+  return frame.replace(/,\d+/, () => `,${JSON.stringify([socket.namespace, socket.id, socket.claim])}`);
 }
 
 class KeptCalls {
@@ -34,13 +27,20 @@ class KeptCalls {
   /** The number of the last call. */
   sent = 0;
   bytes = 0;
-  /** @type {Call[]} the last one has the number `sent` */
-  #calls = [];
+  // One list for each field of a call. With an object for each call, a dense series of emits took 5 % more CPU time.
+  /** @type {string[]} the last one has the number `sent` */
+  #frames = [];
+  /** @type {(readonly Buffer[])[]} */
+  #attachments = [];
+  /** @type {(SocketName | undefined)[]} */
+  #sockets = [];
+  /** @type {number[]} */
+  #sizes = [];
   #process = randomUUID();
   #links = 0;
 
   get size() {
-    return this.#calls.length;
+    return this.#frames.length;
   }
 
   /** Returns the field `calls` for the hello of a new link. */
@@ -48,18 +48,30 @@ class KeptCalls {
     return { process: this.#process, link: ++this.#links, sent: this.sent };
   }
 
-  /** @param {Call} call that was written with the number `sent + 1` */
-  add(call) {
+  /**
+   * Keeps the call that was written with the number `sent + 1`.
+   * @type {(frame: string, attachments: readonly Buffer[], bytes: number, socket?: SocketName) => void}
+   */
+  add(frame, attachments, bytes, socket) {
     this.sent += 1;
-    this.bytes += call.bytes;
-    this.#calls.push(call);
+    this.bytes += bytes;
+    this.#frames.push(frame);
+    this.#attachments.push(attachments);
+    this.#sockets.push(socket);
+    this.#sizes.push(bytes);
   }
 
   /** @param {number} number of the last call that the cluster has */
   settle(number) {
     this.isCounted = true;
     this.isFenced = false;
-    for (const { bytes } of this.#calls.splice(0, this.size - (this.sent - number))) this.bytes -= bytes;
+    const count = this.size - Math.max(this.sent - number, 0);
+    if (count <= 0) return;
+    for (let index = 0; index < count; index++) this.bytes -= this.#sizes[index];
+    this.#frames = this.#frames.slice(count);
+    this.#attachments = this.#attachments.slice(count);
+    this.#sockets = this.#sockets.slice(count);
+    this.#sizes = this.#sizes.slice(count);
   }
 
   /** Drops all calls, because the cluster cannot tell which of them it has. */
@@ -70,8 +82,9 @@ class KeptCalls {
 
   /** @param {(frame: string, attachments: readonly Buffer[], number: number) => void} write */
   resend(write) {
-    let number = this.sent - this.size;
-    for (const call of this.#calls) write(frameForNextLink(call), call.attachments, ++number);
+    const first = this.sent - this.size + 1;
+    for (const [index, frame] of this.#frames.entries())
+      write(frameForNextLink(frame, this.#sockets[index]), this.#attachments[index], first + index);
   }
 }
 

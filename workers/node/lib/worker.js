@@ -30,7 +30,7 @@ const { delay } = require("./timers");
 const { TWO_SERVERS, forgetUse, hasRival, noteUse } = require("./two-servers");
 const { printNotice, warn, warnNow, warnOnce } = require("./warnings");
 
-/** @import { Call } from "./kept-calls" */
+/** @import { SocketName } from "./kept-calls" */
 
 /** For the backlog and the kept calls together. Removals have the reserve in addition. */
 const MAX_WAITING_BYTES = 16 * 1024 * 1024;
@@ -133,7 +133,7 @@ class Worker {
   #givenUrls = new WeakMap();
   /** @type {Promise<void> | undefined} the same for all callers of `start`, so that one of them can handle it */
   #refusal;
-  /** @type {Call[]} the calls that no link has had yet */
+  /** @type {{ frame: string, attachments: readonly Buffer[], kind: number, socket?: SocketName }[]} what no link has had */
   #backlog = [];
   #backlogBytes = 0;
   /** @type {number | undefined} the bytes of the removals beyond the limit; nothing until a call has met the limit */
@@ -393,10 +393,10 @@ class Worker {
     if (!link || this.#backlog.length === 0 || this.standbyEmits.mustWait) return;
     this.#backlogBytes = 0;
     const { isMuted } = this.standbyEmits;
-    for (const call of this.#backlog.splice(0)) {
-      if (isMuted && !call.frame.startsWith('["server_emit"')) continue;
-      if (call.socket && !this.keptCalls.isCounted) continue;
-      this.#send(link, frameForNextLink(call), call.attachments, call.kind);
+    for (const { frame, attachments, kind, socket } of this.#backlog.splice(0)) {
+      if (isMuted && !frame.startsWith('["server_emit"')) continue;
+      if (socket && !this.keptCalls.isCounted) continue;
+      this.#send(link, frameForNextLink(frame, socket), attachments, kind);
     }
   }
 
@@ -454,7 +454,7 @@ class Worker {
     return kind === Kind.EFFECT && this.dispatcher?.isImmediate ? Kind.TRANSIENT : kind;
   }
 
-  /** @type {(link: import("./link").Link, frame: string, attachments: readonly Buffer[], kind: number, socket?: Call["socket"]) => boolean} */
+  /** @type {(link: import("./link").Link, frame: string, attachments: readonly Buffer[], kind: number, socket?: SocketName) => boolean} */
   #send(link, frame, attachments, kind, socket) {
     const { keptCalls } = this;
     const isKept =
@@ -462,7 +462,7 @@ class Worker {
       keptCalls.isCounted &&
       (!keptCalls.isFenced || this.#makeRoom(kind, frameBytes(frame, attachments), FULL_WHILE_FENCED));
     const bytes = link.write(frame, attachments, isKept ? keptCalls.sent + 1 : 0);
-    if (isKept && bytes > 0) keptCalls.add({ frame, attachments, kind, bytes, socket });
+    if (isKept && bytes > 0) keptCalls.add(frame, attachments, bytes, socket);
     return bytes > 0;
   }
 
@@ -472,19 +472,17 @@ class Worker {
    */
   #takeBack(frame, attachments, kind) {
     if (this.link) return void this.write(frame, attachments, kind);
-    const bytes = frameBytes(frame, attachments);
-    if (this.#makeRoomInBacklog(kind, bytes))
-      this.#backlog.splice(this.#returnedCalls++, 0, { frame, attachments, kind, bytes });
+    if (this.#makeRoomInBacklog(kind, frameBytes(frame, attachments)))
+      this.#backlog.splice(this.#returnedCalls++, 0, { frame, attachments, kind });
   }
 
-  /** @type {(frame: string, attachments: readonly Buffer[], kind: number, socket?: Call["socket"]) => boolean} */
+  /** @type {(frame: string, attachments: readonly Buffer[], kind: number, socket?: SocketName) => boolean} */
   #store(frame, attachments, kind, socket) {
     // Only another `start` would send the frame.
     if (this.isStopped && !this.link) this.warnOfLostCall();
     else this.jobCalls.noteWaiting();
-    const bytes = frameBytes(frame, attachments);
-    if (!this.#makeRoomInBacklog(kind, bytes)) return false;
-    this.#backlog.push({ frame, attachments, kind, bytes, socket });
+    if (!this.#makeRoomInBacklog(kind, frameBytes(frame, attachments))) return false;
+    this.#backlog.push({ frame, attachments, kind, socket });
     return true;
   }
 
