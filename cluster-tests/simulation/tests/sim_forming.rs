@@ -210,11 +210,13 @@ fn node_that_dies_during_a_move_repeats_no_event() {
 }
 
 #[test]
-fn bugs_in_draining_moving_and_refusing_are_found() {
+fn bugs_in_draining_moving_refusing_and_repeating_are_found() {
     for (bug, symptom) in [
         ("drain-skips-other-nodes", "when Drained"),
         ("move-forgets-asks", "the end of an ask"),
         ("refused-socket-stays", "waited in vain for the end of"),
+        ("calls-settle-early", "missed the ticks"),
+        ("calls-repeat-twice", "twice or out of order"),
     ] {
         let is_found = seeds().any(|seed| {
             let served: Served = simulate("--workers", seed, &["--gateway-bug", bug]);

@@ -280,6 +280,7 @@ fn seeds_may_be_ipv6_addresses_and_take_the_port_of_the_node() {
         let report = report(&[
             ("cluster.address", "[::]:7"),
             ("cluster.advertise", "fd00::1"),
+            ("cluster.allow_plain", "true"),
             ("cluster.seeds", seeds),
         ]);
         report.check().unwrap();

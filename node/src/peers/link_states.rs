@@ -55,12 +55,6 @@ impl Peers {
         self.0.me.refusal.notified().await
     }
 
-    /// Whether the peer's stream to this node is open and not silent. A crash ends it at once.
-    pub(crate) fn has_stream_from(&self, node: NodeId) -> bool {
-        self.is_receiving(node)
-            && self.0.arriving.load().get(&node).is_some_and(|it| !it.ended.is_cancelled())
-    }
-
     fn is_receiving(&self, node: NodeId) -> bool {
         self.was_heard_within(node, SILENCE)
     }

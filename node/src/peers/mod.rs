@@ -126,8 +126,6 @@ struct PeersShared {
 struct Arriving {
     /// Of the stream's connection.
     progress: Progress,
-    /// Cancelled when the stream has ended.
-    ended: CancellationToken,
     /// Set if the stream has ended before it fell silent.
     was_reset: Arc<AtomicBool>,
 }

@@ -84,8 +84,7 @@ impl PeersRpc for Service {
             .ok_or_else(|| Status::invalid_argument("the first frame has no hello"))?;
         self.peers.me.check(&hello)?;
         let stream = self.streams.open(hello.from, hello.from_incarnation, &self.peers.shutdown)?;
-        let ended = stream.current.clone();
-        let arriving = super::Arriving { progress, ended, was_reset: Arc::default() };
+        let arriving = super::Arriving { progress, was_reset: Arc::default() };
         self.peers.arriving.rcu(|known| {
             let (mut known, links) = (BTreeMap::clone(known), self.peers.links.load());
             known.retain(|node, _| links.contains_key(node));

@@ -16,6 +16,7 @@
 
 mod apply;
 mod buckets;
+mod callers;
 mod change;
 mod lookup;
 mod nodes;
@@ -36,7 +37,9 @@ pub(crate) use apply::effect::{CloseMotive, MissedDisconnect, ReconnectCall};
 pub(crate) use apply::effect::{Effect, Effects};
 pub(crate) use apply::socket_changes::RoomAction;
 pub use apply::{Applied, Verdict};
+pub(crate) use callers::Caller;
 pub(crate) use change::Login;
+pub(crate) use change::calls::{CallerLink, CallerUp, Calls};
 pub(crate) use change::copy_data::{CopyData, NewData};
 pub use change::feature_level::FeatureLevel;
 pub use change::id::{InvalidId, Pid, SessionId, SocketId};
@@ -137,6 +140,7 @@ pub struct State {
     sliced_calls: Vec<RunningCall>,
     revocations: Revocations,
     workers: WorkerTable,
+    callers: callers::Callers,
     presence: Presence,
     applied: AppliedCounts,
 }

@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 use imbl::{OrdMap, Vector};
 
 use super::buckets::BucketTable;
+use super::change::Owner;
 use super::change::feature_level::FeatureLevel;
 use super::change::level_three::WorkerStep;
 use super::change::outcome::Outcome;
-use super::change::{NodeId, Owner};
 use super::nodes::NodeTable;
 
 /// How long the buckets of a worker wait for it after its node has ended.
@@ -40,13 +40,6 @@ pub(crate) struct KeyPlace {
     pub(crate) agent: u64,
     /// `None` for a key that is the name of a worker, and below feature level 4.
     pub(crate) epoch: Option<u64>,
-}
-
-/// Where the state lists the agent of a worker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ListedAgent {
-    pub(crate) node: NodeId,
-    pub(crate) is_draining: bool,
 }
 
 /// When a change is applied.
@@ -136,6 +129,11 @@ impl WorkerTable {
         let mut programs = self.rows.iter().map(|row| &*row.program);
         let other = programs.find(|other| !other.is_empty() && *other != program)?;
         (!program.is_empty()).then(|| Outcome::OtherProgram(other.into()))
+    }
+
+    /// Whether the buckets of a worker that returns may have gone to another one.
+    pub(super) fn has_lost_keys(&self, name: u64) -> bool {
+        !self.holders.contains_key(&name) && !self.holders.is_empty()
     }
 
     /// Gives a free bucket to the worker with the fewest.

@@ -295,7 +295,7 @@ async fn clients_of_a_stopped_api_only_see_their_connection_end() {
     assert!(!api.is_registered("myApi"));
     api.handle("myApi").emit("event", &1).await.unwrap();
     // The node still runs. It closes the connection, so that the client tries another node.
-    node.io().of("/other");
+    node.io().of("/other").on_connect(async || {});
     let mut elsewhere = node.open().await;
     elsewhere.connect("/other", "").await;
     elsewhere.ask("/", "").await;

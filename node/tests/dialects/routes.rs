@@ -485,7 +485,7 @@ async fn route_reaches_other_namespaces_through_the_server_object() {
         .unwrap();
     })
     .await;
-    routes.io().of("/other");
+    routes.io().of("/other").on_connect(async || {});
     let (mut listener, mut teller) = (node.open().await, node.connect().await);
     listener.connect("/other", "").await;
     teller.send(r#"2["tell"]"#).await;

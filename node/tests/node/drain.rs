@@ -361,8 +361,12 @@ async fn cross_the_close(prepare: fn(&Io)) {
 }
 
 #[tokio::test]
-async fn handler_that_emits_for_ever_gets_an_error_while_the_node_drains() {
-    let node = start(|io: &Io| {
+async fn handler_that_emits_for_ever_gets_an_error_from_a_drain_that_waits_for_no_handlers() {
+    let settings = |config: &mut FullConfig| {
+        config.base.drain_timeout = DRAIN_TIMEOUT;
+        config.drain_handlers = false;
+    };
+    let node = start_full("n1", Vec::new(), settings, |io: &Io| {
         io.of("/").on("work", async |io: Io, ack: Ack| {
             let error = loop {
                 if let Err(error) = io.emit("worked", &()).await {

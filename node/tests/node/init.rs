@@ -78,8 +78,9 @@ fn printed_command_for_development_accepts_the_settings() {
     ] {
         let project = Project::new();
         let printed = project.init(flags);
-        assert_has(&printed, "adds an argument to each event");
-        assert_has(&printed, "Redis adapter");
+        let recovery =
+            if flags == ["--backend=http"] { "Recovery is on" } else { "Recovery is off" };
+        assert_has(&printed, recovery);
         assert_has(&printed, "docs/checklist.md");
         let command = printed.lines().find_map(|line| line.strip_prefix("  flotilla ")).unwrap();
         assert!(command.ends_with(ending), "{command}");

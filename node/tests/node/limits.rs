@@ -8,7 +8,7 @@ use std::time::Duration;
 use flotilla::config::{Config, FullConfig};
 use flotilla::engineio::EngineConfig;
 use flotilla::metrics;
-use flotilla::server::{Ack, Args, Data, EmitError, Io, Socket};
+use flotilla::server::{Ack, Args, Data, Io, Socket};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -286,7 +286,7 @@ async fn room_with_a_long_name_is_refused_in_every_kind_of_join() {
     namespace.with(move |socket: Socket| {
         let joined = socket.join(&name);
         async move {
-            assert!(matches!(joined.await, Err(EmitError::TooManyRooms)));
+            assert_eq!(joined.await.unwrap_err().as_str(), "RoomNameTooLong");
             Ok(())
         }
     });
@@ -296,9 +296,9 @@ async fn room_with_a_long_name_is_refused_in_every_kind_of_join() {
     let mut client = node.connect().await;
     assert_eq!(client.call(&json!(["join", longest])).await, true);
     assert_eq!(client.call(&json!(["join", too_long])).await, false);
-    assert!(matches!(namespace.sockets_join(&too_long).await, Err(EmitError::TooManyRooms)));
+    assert_eq!(namespace.sockets_join(&too_long).await.unwrap_err().as_str(), "RoomNameTooLong");
     let [remote] = &namespace.fetch_sockets()[..] else { panic!("one socket") };
-    assert!(matches!(remote.join(&too_long).await, Err(EmitError::TooManyRooms)));
+    assert_eq!(remote.join(&too_long).await.unwrap_err().as_str(), "RoomNameTooLong");
     namespace.sockets()[0].leave(&too_long).await.unwrap();
     assert_eq!(remote.rooms, [longest]);
     assert!(client_limits("room_name") >= 4);

@@ -143,7 +143,7 @@ async fn log_has_the_causes_of_an_error_and_the_ack_has_not() {
     let mut client = connect(&node, json!({})).await.unwrap();
     for event in ["save", "route"] {
         let answer: Value = client.ask(event, ()).await.unwrap();
-        assert_eq!(answer, json!({"error": {"message": "not saved"}}));
+        assert_eq!(answer, json!({"error": {"message": "internal server error"}}));
     }
     assert_eq!(log.text().matches("not saved: disk full").count(), 2, "{}", log.text());
 }

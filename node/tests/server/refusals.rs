@@ -32,7 +32,7 @@ async fn limits_of_rooms_have_a_kind_each() {
     let (namespace, long) = (node.io().of("/"), "x".repeat(4097));
     let socket = namespace.sockets().remove(0);
     let many: Vec<String> = (0..=MAX_ROOMS).map(|number| number.to_string()).collect();
-    let too_long = (ErrorKind::RoomNameTooLong, "TooManyRooms");
+    let too_long = (ErrorKind::RoomNameTooLong, "RoomNameTooLong");
     assert_eq!(failure(|| socket.join(&long)).await, too_long);
     assert_eq!(failure(|| namespace.sockets_join(&long)).await, too_long);
     let too_many = (ErrorKind::TooManyRooms, "TooManyRooms");
@@ -44,7 +44,10 @@ async fn limits_of_rooms_have_a_kind_each() {
 async fn full_queue_and_large_change_have_a_kind_each() {
     let node = start(|config| config.base.raft.max_queued_bytes = 1 << 20).await;
     let (io, large) = (node.io(), "x".repeat(1 << 20));
-    assert_eq!(failure(|| io.emit("e", &large)).await, (ErrorKind::ChangeTooLarge, "Overloaded"));
+    assert_eq!(
+        failure(|| io.emit("e", &large)).await,
+        (ErrorKind::ChangeTooLarge, "ChangeTooLarge")
+    );
     let asked = io.of("/").to("a").emit_with_ack("e", &large).committed().await;
     assert_eq!(asked.unwrap_err().kind(), ErrorKind::ChangeTooLarge);
 
@@ -91,7 +94,7 @@ async fn refused_session_writes_have_a_kind_each() {
     let (no_json, large) = (BTreeMap::from([([1, 2], 3)]), "x".repeat(60_000));
     let too_deep = (ErrorKind::SessionTooDeep, "TooDeep");
     assert_eq!(session_failure(|| new().set("a", &deep)).await, too_deep);
-    assert_eq!(session_failure(|| new().set("a", &no_json)).await, (ErrorKind::Encode, "TooDeep"));
+    assert_eq!(session_failure(|| new().set("a", &no_json)).await, (ErrorKind::Encode, "Encode"));
     let too_large = (ErrorKind::SessionTooLarge, "TooLarge");
     assert_eq!(session_failure(|| new().set("a", large.repeat(2))).await, too_large);
 
@@ -104,6 +107,6 @@ async fn refused_session_writes_have_a_kind_each() {
     assert_eq!(session.save(stale).await, Err(SessionError::Conflict { read: 0, found }));
 
     while new().set("a", &large).await.is_ok() {}
-    let full = (ErrorKind::SessionsFull, "Overloaded");
+    let full = (ErrorKind::SessionsFull, "SessionsFull");
     assert_eq!(session_failure(|| new().set("a", &large)).await, full);
 }

@@ -110,9 +110,9 @@ async fn sessions_are_matched_strictly() {
         namespace.session(json!({"n": 1})).emit("msg", &"number").await.unwrap();
         namespace.session(json!({"n": "1"})).emit("msg", &"text").await.unwrap();
         namespace.session(json!({"n": 1, "ok": false})).emit("msg", &"none").await.unwrap();
-        namespace.session(json!({})).emit("msg", &"all").await.unwrap();
+        namespace.session(json!({})).emit("msg", &"none").await.unwrap_err();
         namespace.to("b").session(json!({"n": 1})).emit("msg", &"none").await.unwrap();
-        let wanted: [&[&str]; 3] = [&["number", "all"], &["text", "all"], &["all"]];
+        let wanted: [&[&str]; 3] = [&["number"], &["text"], &[]];
         expect(&mut clients, &namespace, wanted).await;
     }
 }

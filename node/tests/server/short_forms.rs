@@ -192,7 +192,7 @@ async fn keys_of_a_session_are_read_set_and_removed() {
     .await;
     let mut client = node.connect().await;
     client.send(r#"21["rename",{"first":"ann"}]"#).await;
-    client.expect(r#"31[[null,{"first":"ann"},1],{"Err":["TooDeep",false]}]"#).await;
+    client.expect(r#"31[[null,{"first":"ann"},1],{"Err":["Encode",false]}]"#).await;
 }
 
 /// Writes to a session so that the first try is refused. The second try calls `on_retry`.
@@ -213,7 +213,7 @@ async fn panic_of_a_repeated_session_write_is_logged() {
     let (written, _guard) = capture_warnings();
     let node = start(|_: &Io| {}).await;
     let write = || write_with_retry(node.io(), |_| panic!("on purpose"));
-    assert_eq!(write().await.unwrap_err().as_str(), "Timeout");
+    assert_eq!(write().await.unwrap_err().as_str(), "Panicked");
     assert_eq!(write().detailed().await.unwrap_err().kind(), ErrorKind::Panicked);
     assert!(written.text().contains("the change of a session panicked"));
 }
@@ -229,6 +229,9 @@ async fn queue_behind_a_repeated_session_write_is_bounded() {
     };
     write_with_retry(node.io(), fill).await.unwrap();
     let (first, next) = results.try_recv().unwrap();
-    assert_eq!(first.expect("a write is refused at once").unwrap_err().as_str(), "Overloaded");
+    assert_eq!(
+        first.expect("a write is refused at once").unwrap_err().as_str(),
+        "TooManySessionWrites"
+    );
     assert_eq!(next.unwrap().unwrap_err().kind(), ErrorKind::TooManySessionWrites);
 }

@@ -31,10 +31,10 @@ async fn signed_token_admits_its_user_until_it_is_revoked() {
     laptop.connect("/", &of_laptop).await;
 
     io.revoke_login(7, "phone").await.unwrap();
-    phone.expect("1").await;
+    phone.expect_closed().await;
     assert_eq!(laptop.call(&json!(["who"])).await, json!({"user": "7", "role": "admin"}));
     io.revoke_tokens("7").await.unwrap();
-    laptop.expect("1").await;
+    laptop.expect_closed().await;
     for auth in [of_phone, of_laptop] {
         let mut client = node.open().await;
         client.ask("/", &auth).await;

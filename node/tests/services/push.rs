@@ -39,7 +39,7 @@ async fn one_filter_reaches_the_same_clients_from_http_and_from_rust() {
     assert_eq!(call(&node, "emit", emit).await, (200, json!({})));
     node.io().of("/").session(json!({"user": "7"})).emit("rust", &()).await.unwrap();
     assert_eq!(text.so_far().await, [r#"2["http"]"#, r#"2["rust"]"#]);
-    assert!(number.so_far().await.is_empty());
+    assert_eq!(number.so_far().await, [r#"2["http"]"#, r#"2["rust"]"#], "7 is the same user");
 
     let emit = json!({"to": {"namespace": "/typo", "everyone": true}, "event": "http"});
     let (status, answer) = call(&node, "emit", emit).await;
@@ -63,7 +63,7 @@ async fn sessions_end_at_their_total_limit_and_large_ones_at_half_of_it() {
             client.ask("/", "").await;
             let is_connected = client.next().await != Packet::Closed;
             let set = json!(["set", "x".repeat(bytes)]);
-            if !is_connected || client.call(&set).await == json!({"Err": "Overloaded"}) {
+            if !is_connected || client.call(&set).await == json!({"Err": "SessionsFull"}) {
                 break;
             }
             count += 1;

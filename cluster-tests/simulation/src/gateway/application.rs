@@ -169,9 +169,16 @@ impl<'a> Application<'a> {
             "warning" if frame[2] == "InvalidFrame" => self.reject(frame),
             // `members` gets this, because no room has presence.
             "warning" if frame[2] == "BadTarget" => {}
+            "warning" if frame[2] == "CallsLost" && !self.setup.has_placement => self.reject(frame),
             "warning" => self.journal.violate_if_calm(format!("{} got {frame}", self.link)),
             _ => {}
         }
+    }
+
+    /// How a call on a later link names an open socket.
+    pub(super) fn name_of(&self, socket: &Value) -> Option<Value> {
+        let known = self.sockets.get(&number(socket)).filter(|it| it.phase == SocketPhase::Open)?;
+        Some(json!([known.connect[4], known.connect[3], known.connect[11]["claim"]]))
     }
 
     fn reject(&self, frame: &Value) {
@@ -271,6 +278,12 @@ impl<'a> Application<'a> {
     }
 
     pub(super) fn run_job(&mut self) {
+        if self.setup.clients == ClientKind::TalkersAndVisitors
+            && let Some(tick) = self.journal.tick(self.worker)
+        {
+            let event = json!(["tick", [self.worker, tick], self.link]);
+            self.unsent.push(json!(["emit", "/", ["all"], [], event, 0, 0, 0, 0]));
+        }
         let emit = |rooms: &[&str], except: &[&str], name: String| {
             json!(["emit", SIDE, rooms, except, [name], 0, 0, 0, 0])
         };

@@ -35,6 +35,8 @@ struct Entries {
     stage: Stage,
     /// The workers that have a link and have not released it, with the time of their `welcome`.
     serving: BTreeMap<usize, Duration>,
+    /// The last tick of each worker's timer.
+    ticks: [usize; WORKERS.len()],
     last_ask: u64,
     /// The link and the kind of each ask that has not ended.
     open_asks: BTreeMap<u64, (String, String)>,
@@ -62,6 +64,8 @@ struct Connection {
     acks: BTreeSet<usize>,
     /// With the link of the worker that has made the emit.
     heard: Vec<(Label, String)>,
+    /// The last tick that it has got from each worker, or 0.
+    ticks: [usize; WORKERS.len()],
 }
 
 impl Journal {
@@ -252,6 +256,26 @@ impl Journal {
         self.lock().connections[own].heard.push((label, link));
     }
 
+    /// The number of the worker's next tick, unless the run is ending.
+    pub(super) fn tick(&self, worker: usize) -> Option<usize> {
+        let mut entries = self.lock();
+        (entries.stage < Stage::Quiet).then(|| {
+            entries.ticks[worker] += 1;
+            entries.ticks[worker]
+        })
+    }
+
+    /// A connected client gets each tick once and in order. Only a worker that has lost its
+    /// placement keys loses ticks.
+    pub(super) fn hear_tick(&self, own: usize, (worker, tick): (usize, usize), may_miss: bool) {
+        let last = std::mem::replace(&mut self.lock().connections[own].ticks[worker], tick);
+        if tick <= last {
+            self.violate(format!("{own} got tick {tick} of w{worker} twice or out of order"));
+        } else if last != 0 && tick != last + 1 && !may_miss {
+            self.violate(format!("{own} missed the ticks of w{worker} between {last} and {tick}"));
+        }
+    }
+
     /// A node without a lease stops waiting for its log, so an ack may overtake its emit there
     /// (docs/guarantees.md). All clients that stay must hear the emit in any case.
     pub(super) fn ack(&self, own: usize, number: usize, has_lease: bool) {
@@ -286,7 +310,7 @@ impl Journal {
     }
 
     pub(super) fn check_talkers(&self, has_placement: bool) {
-        let Entries { connections, violations, .. } = &mut *self.lock();
+        let Entries { connections, violations, ticks, .. } = &mut *self.lock();
         for (own, connection) in connections.iter().enumerate() {
             let mut last_numbers = BTreeMap::new();
             for ((sender, number), _) in &connection.heard {
@@ -301,6 +325,9 @@ impl Journal {
             }
             if connection.has_ended {
                 continue;
+            }
+            if connection.ticks != *ticks && !has_placement {
+                violations.push(format!("{own} missed the ticks after {:?}", connection.ticks));
             }
             let heard: BTreeSet<Label> = connection.heard.iter().map(|(label, _)| *label).collect();
             for (sender, other) in connections.iter().enumerate() {

@@ -3,13 +3,15 @@
 //! 1. A worker is deployed, and a node restarts. No client may notice more than the manual says.
 //! 2. A machine is cut off twice, for a time from a sixth to twice the lease, and sometimes in the
 //!    middle of such an operation.
-//! 3. All clients leave. Each ask must end, and nothing may remain of the sockets.
+//! 3. The link of a worker breaks, while its node is cut off for a moment.
+//! 4. All clients leave. Each ask must end, and nothing may remain of the sockets.
 //!
 //! The seed chooses the machines, the times, the [`Setup`], and the frames of the workers.
 //! [`user_faults`] and [`slices`] run the same nodes and workers with other clients and faults.
 
 mod application;
 mod journal;
+mod kept_calls;
 mod process;
 mod slices;
 mod subscribers;
@@ -99,6 +101,8 @@ struct Setup {
     clients_leave: CancellationToken,
     /// Makes a worker stand still for a moment.
     stalls: [Notify; WORKERS.len()],
+    /// Makes a worker lose its link.
+    broken_links: [Notify; WORKERS.len()],
     login_faults: Mutex<[Option<LoginFault>; WORKERS.len()]>,
     users: Mutex<Users>,
     user_list: Mutex<UserList>,
@@ -204,7 +208,23 @@ impl Trial<'_> {
             self.cut_off(victim)?;
             self.serve_all()?;
         }
+        self.break_link()?;
+        self.serve_all()?;
         self.check_talkers()
+    }
+
+    /// The node commits the worker's last calls only when the worker has its next link.
+    fn break_link(&mut self) -> Result<(), String> {
+        let worker = self.draw.below(WORKERS.len() as u64) as usize;
+        let node = self.setup.user_list().machines[worker];
+        let others = || (0..MACHINES).filter(|other| *other != node).map(name);
+        others().for_each(|other| self.sim.hold(name(node), other));
+        let [before_ms, after_ms] = [700, 500].map(|most| self.draw.below(most));
+        self.wait(before_ms)?;
+        self.setup.broken_links[worker].notify_one();
+        self.wait(after_ms)?;
+        others().for_each(|other| self.sim.release(name(node), other));
+        self.wait(600)
     }
 
     fn cut_move(&mut self) -> Result<(), String> {

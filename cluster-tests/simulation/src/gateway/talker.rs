@@ -37,9 +37,13 @@ pub(super) async fn talk(connection: &mut Connection, io: &Io, place: usize, set
                 question = id.is_multiple_of(2).then_some(id)
             }
             (Some(Received::Event(event, None)), Some(own)) => {
-                let (_name, label, link): (String, _, _) =
+                let (name, label, link): (String, _, _) =
                     serde_json::from_value(event).expect("the worker's event");
-                journal.hear(own, label, link);
+                if name == "tick" {
+                    journal.hear_tick(own, label, setup.has_placement);
+                } else {
+                    journal.hear(own, label, link);
+                }
             }
             (Some(Received::Ack(_, number)), Some(own)) => {
                 journal.ack(own, number, io.ready().is_ok());

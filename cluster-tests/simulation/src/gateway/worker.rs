@@ -1,5 +1,6 @@
 //! Simulates the link of a worker: dials, moves to other nodes, and hands its clients over.
 
+use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use turmoil::net::TcpStream;
 
 use super::application::Application;
+use super::kept_calls::KeptCalls;
 use super::{MACHINES, Setup, WORKER_PORT, WORKERS};
 use crate::machine::name;
 
@@ -45,14 +47,16 @@ enum LinkPhase {
 
 /// Dials one machine after the other, whenever a link ends.
 pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) -> turmoil::Result {
-    let hello = json!({
+    let mut hello = json!({
         "version": 1, "name": WORKERS[worker], "moves": true, "admits": true, "lease": setup.has_leases,
         "reconnects": !setup.is_seamless, "last_changes": true,
     });
     let preferred = setup.workers_return.then_some(machine);
     let mut lost_link = Value::Null;
     let mut links = 0;
+    let mut calls = KeptCalls::new();
     loop {
+        hello["calls"] = calls.begin_link();
         if let Some(Dialed { stream, frames, .. }) =
             dial(machine, preferred, with(&hello, "replaces", &lost_link)).await
         {
@@ -65,6 +69,8 @@ pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) ->
                 hello: &hello,
                 preferred,
                 application: Application::new(&setup, worker, name.clone()),
+                calls: &mut calls,
+                has_immediate_effects: false,
                 phase: LinkPhase::Serving,
                 id: Value::Null,
                 incarnation: Value::Null,
@@ -161,6 +167,9 @@ struct Link<'a> {
     hello: &'a Value,
     preferred: Option<usize>,
     application: Application<'a>,
+    calls: &'a mut KeptCalls,
+    /// Whether the unsent frames answer a message of the node.
+    has_immediate_effects: bool,
     phase: LinkPhase,
     /// `link` of the last `welcome`.
     id: Value,
@@ -176,6 +185,10 @@ struct Link<'a> {
 impl Link<'_> {
     /// Returns `Ok` after a handover.
     async fn serve(&mut self, first_frames: Vec<Value>) -> turmoil::Result {
+        if let Some(settled) = first_frames[0][1]["settled"].as_u64() {
+            self.calls.settle(settled);
+            self.send(self.calls.repeat()).await?;
+        }
         self.handle_message(&first_frames).await?;
         let mut ticks = interval(TICK);
         while self.phase != LinkPhase::Released {
@@ -192,6 +205,9 @@ impl Link<'_> {
                 found = &mut self.search => self.answer_move(found).await?,
                 () = self.setup.deployments[self.worker].notified(), if may_stop => self.drain(),
                 () = self.setup.stalls[self.worker].notified() => sleep(STALL).await,
+                () = self.setup.broken_links[self.worker].notified() => {
+                    return Err("its link has broken".into());
+                }
                 _ = ticks.tick() => self.handle_tick()?,
             }
         }
@@ -209,6 +225,7 @@ impl Link<'_> {
 
     async fn handle_message(&mut self, frames: &[Value]) -> turmoil::Result {
         for frame in frames {
+            self.has_immediate_effects = true;
             let kind = frame[0].as_str().ok_or("a frame has no kind")?;
             self.setup.journal.count_received(kind);
             match (kind, self.phase) {
@@ -217,6 +234,7 @@ impl Link<'_> {
                     self.incarnation = frame[1]["incarnation"].clone();
                     self.setup.journal.begin_service(self.worker);
                 }
+                ("settled", _) => self.calls.settle(frame[1].as_u64().ok_or("no number")?),
                 ("fenced", _) => {
                     self.death_check = is_dead(self.incarnation.clone()).boxed_local().fuse();
                 }
@@ -296,12 +314,23 @@ impl Link<'_> {
     }
 
     async fn flush(&mut self) -> turmoil::Result {
-        let frames = &mut self.application.unsent;
-        if frames.is_empty() {
+        let frames = take(&mut self.application.unsent);
+        let runs_again = take(&mut self.has_immediate_effects) && self.setup.is_seamless;
+        self.setup.journal.count_sent(&frames);
+        let mut elements = Vec::new();
+        for frame in frames {
+            elements
+                .extend(self.calls.keep(&frame, &self.application, runs_again).map(Value::from));
+            elements.push(frame);
+        }
+        self.send(elements).await
+    }
+
+    async fn send(&mut self, elements: Vec<Value>) -> turmoil::Result {
+        if elements.is_empty() {
             return Ok(());
         }
-        self.setup.journal.count_sent(frames);
-        let message: Value = [json!(0)].into_iter().chain(frames.drain(..)).collect();
+        let message: Value = [json!(0)].into_iter().chain(elements).collect();
         let stream = self.next_stream.as_mut().map_or(&mut self.stream, |(_, stream)| stream);
         Ok(stream.send(message.to_string().into()).await?)
     }

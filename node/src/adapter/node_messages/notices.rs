@@ -49,10 +49,6 @@ impl Cluster {
         self.peers.may_have_crashed(node)
     }
 
-    pub(crate) fn has_stream_from(&self, node: NodeId) -> bool {
-        self.peers.has_stream_from(node)
-    }
-
     pub(crate) async fn next_refusal(&self) {
         self.peers.next_refusal().await
     }

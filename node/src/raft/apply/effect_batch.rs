@@ -9,6 +9,7 @@ use super::apply_outputs::ApplyOutputs;
 use super::delivery_batch::{Delivery, DeliveryEvent};
 use super::own_registration::OwnRegistration;
 use super::view::SharedState;
+use crate::errors::ErrorKind;
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::markers::Marker;
 use crate::raft::base::receipt::Waiter;
@@ -244,7 +245,8 @@ impl EffectBatch {
         }
         outputs.publish_handed_over(view.index());
         for (waiter, outcome) in self.answers {
-            waiter.resolve(Ok(outcome));
+            let is_skipped = outcome == Outcome::LinkReplaced;
+            waiter.resolve(if is_skipped { Err(ErrorKind::NoQuorum) } else { Ok(outcome) });
         }
         if self.registration_changed {
             outputs.registration.finish_batch(self.began_live, self.registration);

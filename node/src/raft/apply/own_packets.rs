@@ -39,7 +39,7 @@ impl OwnPackets {
             };
             changes.extend((run.first_seq..).zip(run.packets).map(|(seq, packet)| {
                 let mut effects = Effects::new();
-                if change.outcome != Outcome::Skipped {
+                if change.outcome == Outcome::Applied {
                     effects.extend(Effect::of_message(packet, proposer));
                 }
                 Applied { seq, outcome: change.outcome.clone(), effects }

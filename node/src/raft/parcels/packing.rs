@@ -54,8 +54,8 @@ impl Packing {
         // beyond them.
         let mut end_of_call = 0;
         for (at, change) in changes.iter().enumerate() {
-            if let Change::Once(once) = change {
-                end_of_call = at + 1 + once.count as usize;
+            if let Some(count) = change.guarded_count() {
+                end_of_call = at + 1 + count as usize;
             }
             let Some(audience) = audience_of(change, keys) else { continue };
             let goes_on = |run: &Run| {

@@ -10,6 +10,7 @@
 
 pub(super) mod batch_timing;
 pub(super) mod batcher;
+mod call_markers;
 mod deadlines;
 mod gate;
 pub(super) mod leader_client;
@@ -122,6 +123,16 @@ impl ProposalQueue {
     ) -> R {
         let _scope = (self.queue.group(), PersistenceScope::enter(persistence));
         propose()
+    }
+
+    /// Inside [`in_one_entry`](Self::in_one_entry): says that `propose` carries out one call of a
+    /// worker. A removal passes the fence. Returns the queue's answer, if the call has a change.
+    pub(crate) fn as_call(
+        number: u64,
+        is_removal: bool,
+        propose: impl FnOnce(),
+    ) -> Option<Result<(), ErrorKind>> {
+        queue::as_call(number, is_removal, propose)
     }
 
     /// Like [`in_one_entry`](Self::in_one_entry), but the changes are not persistent.

@@ -22,6 +22,32 @@ thread_local! {
     /// Applies to all changes that this thread proposes. Those of a worker pass through the server
     /// and the adapter, whose public functions cannot take it as an argument.
     static PERSISTENCE: Cell<Option<Persistence>> = const { Cell::new(None) };
+    /// Like that, for one call of a worker.
+    static CALL: Cell<WorkerCall> = const { Cell::new(WorkerCall::NONE) };
+}
+
+#[derive(Clone, Copy)]
+struct WorkerCall {
+    /// 0 if the worker does not keep the call.
+    number: u64,
+    is_removal: bool,
+    /// The queue's answer to its change.
+    admission: Option<Result<(), ErrorKind>>,
+}
+
+impl WorkerCall {
+    const NONE: Self = Self { number: 0, is_removal: false, admission: None };
+}
+
+/// See [`ProposalQueue::as_call`](super::ProposalQueue::as_call).
+pub(super) fn as_call(
+    number: u64,
+    is_removal: bool,
+    propose: impl FnOnce(),
+) -> Option<Result<(), ErrorKind>> {
+    CALL.set(WorkerCall { number, is_removal, admission: None });
+    propose();
+    CALL.replace(WorkerCall::NONE).admission
 }
 
 /// Makes the changes of this thread persistent, until it is dropped.
@@ -97,9 +123,26 @@ impl ChangeQueue {
             return Err((error, waiter));
         }
         let persistence = PERSISTENCE.get();
-        if persistence.is_some_and(|persistence| persistence.passes_fence) {
-            accept = AcceptPolicy::EvenIfFenced;
+        let mut own_call = None;
+        let mut call = None;
+        if let Some(Persistence { passes_fence, link, .. }) = persistence {
+            let is_room_change = matches!(change, Change::Join { .. } | Change::Leave { .. });
+            let is_action = change.has_target() || matches!(change, Change::Sliced(_));
+            own_call = (is_action || is_room_change).then(|| CALL.get());
+            let WorkerCall { number, is_removal, .. } = own_call.unwrap_or(WorkerCall::NONE);
+            // Replies do not wait for the join of an own socket. So the state may skip that join
+            // only if the worker repeats it.
+            let is_reply = matches!(change, Change::Notice(_) | Change::CopyData(_));
+            call = link.filter(|_| is_action || is_reply || number != 0).map(|it| (it, number));
+            if passes_fence || is_removal {
+                accept = AcceptPolicy::EvenIfFenced;
+            }
         }
+        let note_admission = |admission| {
+            if let Some(call) = own_call {
+                CALL.set(WorkerCall { admission: Some(admission), ..call });
+            }
+        };
         if let Some(waiter) = &mut waiter {
             waiter.is_persistent = persistence.is_some();
         }
@@ -110,14 +153,18 @@ impl ChangeQueue {
         let mut queue = self.lock();
         if let Err(cause) = queue.admit((1, bytes), accept, &self.limits) {
             drop(queue);
-            return Err((cause.report_change(&change), waiter));
+            let error = cause.report_change(&change);
+            note_admission(Err(error));
+            return Err((error, waiter));
         }
+        note_admission(Ok(()));
         let queued = QueuedChange {
             change,
             bytes,
             waiter,
             deadline,
             persists_for,
+            call,
             is_joined: false,
             group: 0,
         };
@@ -144,6 +191,7 @@ impl ChangeQueue {
                     waiter,
                     deadline,
                     persists_for: None,
+                    call: None,
                     is_joined,
                     group: 0,
                 },

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::receipt::Waiter;
-use crate::state::{Change, Incarnation, SocketId};
+use crate::state::{CallerLink, Change, Incarnation, SocketId};
 
 /// The queue refuses larger changes. A log entry must fit into a message to a follower
 /// (`MAX_MESSAGE_BYTES`), together with other entries. Otherwise replication stops at that entry.
@@ -47,6 +47,8 @@ pub(super) struct QueuedChange {
     pub(super) deadline: Instant,
     /// Set for a [persistent](Persistence) change.
     pub(super) persists_for: Option<Incarnation>,
+    /// The worker's link that the state must check, and the number of the call, or 0.
+    pub(super) call: Option<(CallerLink, u64)>,
     /// The next change must be in the same log entry.
     pub(super) is_joined: bool,
     /// The number of the group that was opened last when the change was added.
@@ -61,6 +63,8 @@ pub(crate) struct Persistence {
     pub(crate) incarnation: Incarnation,
     /// Whether the queue accepts the change while the node has no lease.
     pub(crate) passes_fence: bool,
+    /// The state skips the calls and replies of a worker if it has replaced this link.
+    pub(crate) link: Option<CallerLink>,
 }
 
 /// Whether a change may wait for others.
@@ -262,7 +266,7 @@ impl QueueContents {
         taken
     }
 
-    /// Removes the changes of the next log entry.
+    /// Removes the changes of the next log entry. Splits a worker's message only if it fills an entry.
     pub(super) fn take_batch(&mut self) -> Vec<QueuedChange> {
         let mut bytes = 0;
         let mut count = 0;
@@ -273,6 +277,11 @@ impl QueueContents {
             }
             bytes += queued.bytes;
             if count > 0 && (number > MAX_BATCH_CHANGES || bytes > MAX_BATCH_BYTES) {
+                let earlier = self.changes.partition_point(|it| it.group < queued.group);
+                let may_split = earlier > 0 && !self.changes[earlier - 1].is_joined;
+                if queued.persists_for.is_some() && may_split {
+                    count = earlier;
+                }
                 break;
             }
             if !queued.is_joined {
@@ -305,6 +314,7 @@ mod tests {
             waiter: None,
             deadline: now,
             persists_for: None,
+            call: None,
             is_joined: false,
             group: 0,
         };
@@ -321,6 +331,20 @@ mod tests {
         add(&mut queue, Urgency::Now);
         assert!(queue.await_group() && queue.close_group() && !queue.await_group());
         assert_eq!(queue.take_batch().len(), 2);
+    }
+
+    #[test]
+    fn message_of_a_worker_is_split_only_if_it_fills_an_entry() {
+        let mut queue = QueueContents::starting();
+        for size in [3000, 2000, MAX_BATCH_CHANGES + 1] {
+            queue.open_group();
+            for _ in 0..size {
+                add(&mut queue, Urgency::Now);
+            }
+            queue.close_group();
+        }
+        queue.changes.iter_mut().for_each(|queued| queued.persists_for = Some(1));
+        assert_eq!([(); 4].map(|()| queue.take_batch().len()), [3000, 2000, MAX_BATCH_CHANGES, 1]);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use tracing::{debug, warn};
 
 use super::ProposalQueue;
 use super::batcher::Batcher;
+use super::call_markers::with_call_markers;
 use super::deadlines::Deadlines;
 use super::leader_client::{AttemptError, Propose};
 use super::queue::{ChangeQueue, refuse};
@@ -191,11 +192,12 @@ impl<P: Propose> ProposeTask<P> {
             self.next_seq = 1;
         }
         let first_seq = self.next_seq;
-        let last_seq = first_seq + queued.len() as u64 - 1;
+        // The batcher compares this number with the size of the queue, which has no markers.
+        let count = queued.len() as u32;
         let deadline = queued.last().expect("a proposal has changes").deadline;
         let persists = queued.iter().any(|queued| queued.persists_for.is_some());
-        let (changes, waiters): (Vec<_>, Vec<_>) =
-            queued.into_iter().map(|each| (each.change, each.waiter)).unzip();
+        let (changes, waiters) = with_call_markers(queued);
+        let last_seq = first_seq + changes.len() as u64 - 1;
         self.outputs.waiters.set(incarnation, first_seq, waiters);
         let proposer = Owner { node: self.me, incarnation };
         if self.outputs.planted.has(PlantedBug::DeliveryBeforeCommit) {
@@ -203,13 +205,12 @@ impl<P: Propose> ProposeTask<P> {
         }
         let mut proposal =
             Proposal { node: self.me, incarnation, first_seq, stamp_ms: (self.clock)(), changes };
-        let changes = proposal.changes.len() as u32;
         let started = Instant::now();
         if let Some(parcels) = &self.parcels {
             self.outputs.own_packets.set(proposer, parcels.pack(&mut proposal).await);
         }
         let bytes = encode_with_markers(&proposal, markers);
-        InFlight { incarnation, last_seq, bytes, changes, deadline, started, persists }
+        InFlight { incarnation, last_seq, bytes, changes: count, deadline, started, persists }
     }
 
     async fn propose_and_finish(&mut self, proposal: InFlight) {

@@ -654,7 +654,8 @@ fn socket_up(socket: SocketId) -> Change {
     }))
 }
 
-const PERSISTENT: Persistence = Persistence { incarnation: INCARNATION, passes_fence: true };
+const PERSISTENT: Persistence =
+    Persistence { incarnation: INCARNATION, passes_fence: true, link: None };
 
 #[tokio::test(start_paused = true)]
 async fn persistent_changes_outlast_a_fence_and_the_timeout_while_others_fail() {

@@ -39,14 +39,20 @@ async fn node_of_a_new_cluster_has_all_features_when_it_is_ready() {
 async fn no_node_is_ready_until_the_live_members_agree_to_the_floor() {
     let mut machines = Machines::new(3, 3).await;
     machines.tune = |options| {
-        if options.name == "n2" {
-            options.cluster.max_feature_level = Some(1);
-            options.version = "0.1.0".to_owned();
-        }
+        options.cluster.max_feature_level = Some(1);
+        options.version = "0.1.0".to_owned();
     };
     let mut nodes = Vec::new();
     for machine in 0..3 {
         nodes.push(machines.start(machine).await);
+    }
+    // A member that has not registered yet would count as down.
+    eventually("all have registered", || nodes.iter().all(|it| it.raft.incarnation().is_some()))
+        .await;
+    machines.tune = |_| {};
+    for machine in 0..2 {
+        nodes.remove(machine).kill().await;
+        nodes.insert(machine, machines.start(machine).await);
     }
     let levels = |node: &super::harness::TestNode| {
         let stats = node.raft.stats();
@@ -69,7 +75,6 @@ async fn no_node_is_ready_until_the_live_members_agree_to_the_floor() {
     assert_eq!(nodes[0].raft.feature_level(), FeatureLevel::FLOOR);
     assert_eq!(nodes[0].raft.proposals().enqueue(packet("goes on")).await, Ok(Outcome::Applied));
 
-    machines.tune = |_| {};
     nodes.push(machines.start(2).await);
     nodes[2].ready().await;
     let latest = FeatureLevel::LATEST.number();

@@ -264,6 +264,7 @@ fn result(answer: ChangeResult) -> Result<(), Error> {
         Outcome::RoomNameTooLong => ErrorKind::RoomNameTooLong,
         Outcome::SessionTooLarge => ErrorKind::SessionTooLarge,
         Outcome::SessionsFull => ErrorKind::SessionsFull,
+        Outcome::LinkReplaced => ErrorKind::NoQuorum,
         Outcome::Applied | Outcome::Skipped => return Ok(()),
         // The changes with these outcomes have callers of their own.
         Outcome::Registered { .. }

@@ -24,8 +24,9 @@ impl State {
             Some(_) => return Outcome::UnknownSocket,
         };
         match &write.data {
-            NewData::Whole(text) => self.store_copy(&id, Some(text), rooms_index),
-            NewData::Dropped => self.store_copy(&id, None, rooms_index),
+            NewData::Whole(text) => self.store_copy(&id, Some(text), rooms_index, None),
+            NewData::Last(text) => self.store_copy(&id, Some(text), rooms_index, Some(write.claim)),
+            NewData::Dropped => self.store_copy(&id, None, rooms_index, None),
             NewData::Patch { base, patch } => {
                 let copy = history.copy.as_ref().filter(|copy| copy.version == *base);
                 let Some(old) = copy.and_then(|copy| copy.text.as_deref()) else {
@@ -33,7 +34,7 @@ impl State {
                 };
                 let space = self.space_for_copy(write.socket).try_into().unwrap_or(usize::MAX);
                 let text = patch.apply(old, space);
-                self.store_copy(&id, text.as_deref(), rooms_index);
+                self.store_copy(&id, text.as_deref(), rooms_index, None);
             }
         }
         self.forget_detached_data(&id);
@@ -43,17 +44,25 @@ impl State {
     /// Replaces the copy, if the socket has one.
     pub(super) fn update_copy(&mut self, id: &SocketBits, data: Option<&str>) {
         if let Some(copy) = self.history(id).and_then(|history| history.copy.as_ref()) {
-            self.store_copy(id, data, copy.rooms_index);
+            self.store_copy(id, data, copy.rooms_index, None);
         }
     }
 
     /// Drops the copy if `data` does not fit.
-    fn store_copy(&mut self, id: &SocketBits, data: Option<&str>, rooms_index: u64) {
+    fn store_copy(
+        &mut self,
+        id: &SocketBits,
+        data: Option<&str>,
+        rooms_index: u64,
+        last_of: Option<u64>,
+    ) {
         let space = self.space_for_copy(SocketId::from_bits(*id));
         let text = data.filter(|data| data.len() as u64 <= space).map(Arc::from);
         let previous = self.data_copy(SocketId::from_bits(*id)).map_or(0, |copy| copy.version);
         let version = previous + u64::from(self.feature_level >= FeatureLevel::TENTH);
-        self.edit_window_of(id, |it| it.set_copy(id, DataCopy { text, version, rooms_index }));
+        self.edit_window_of(id, |it| {
+            it.set_copy(id, DataCopy { text, version, rooms_index, last_of })
+        });
     }
 
     /// A claim would prefer the data of `SocketDetached` to the newer copy.

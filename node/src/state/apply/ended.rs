@@ -129,6 +129,8 @@ impl State {
             | Change::DropEndedSockets { .. }
             | Change::Notice(_)
             | Change::Once(_)
+            | Change::CallerUp(_)
+            | Change::Calls(_)
             | Change::Worker { .. }
             | Change::PlaceBucket(_)
             | Change::ReleaseBuckets { .. }

@@ -104,6 +104,7 @@ impl State {
         let (mut next_seq, mut skipped) = (first_seq, 0);
         // How many of the next sequence numbers belong to a call that the state has refused.
         let mut refused = 0;
+        let mut is_replaced = false;
         let mut changes = VecDeque::from(changes);
         while let Some(change) = changes.pop_front() {
             // The state may have to skip only the first packets of a run.
@@ -126,9 +127,10 @@ impl State {
             let mut effects = Effects::new();
             let outcome = if refused > 0 {
                 refused -= count.min(refused);
-                Outcome::Skipped
+                if is_replaced { Outcome::LinkReplaced } else { Outcome::Skipped }
             } else {
                 self.applied.0[change.kind()] += change.logged_count();
+                is_replaced = matches!(change, Change::Calls(_));
                 self.apply_change(context, change, &mut refused, &mut effects)
             };
             applied.push(Applied { seq, outcome, effects });
@@ -240,6 +242,14 @@ impl State {
                     && let Some(began) = self.running_call_with(CallKey(once.key))
                 {
                     effects.push(Effect::CallRuns { began });
+                }
+                outcome
+            }
+            Change::CallerUp(up) => self.caller_up(context, &up),
+            Change::Calls(calls) => {
+                let outcome = self.admit_calls(calls);
+                if outcome != Outcome::Applied {
+                    *refused = calls.count.into();
                 }
                 outcome
             }

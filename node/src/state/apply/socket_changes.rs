@@ -91,6 +91,9 @@ impl State {
         if !self.owns(context, &id) || history.claim != claim {
             return Outcome::UnknownSocket;
         }
+        let last = history.copy.as_ref().filter(|copy| copy.last_of == Some(claim));
+        let last = last.and_then(|copy| copy.text.clone());
+        let data = last.as_deref().or(data);
         self.detach(&id, context.stamp_ms, data);
         if data.is_some() {
             // The copy is only needed if the limit for detached sockets has refused the data.

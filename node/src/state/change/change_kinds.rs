@@ -80,6 +80,8 @@ change_kinds! {
     Sliced: "sliced", EIGHTH;
     NextSlice: "next_slice", EIGHTH;
     CopyData: "copy_data", NINTH;
+    CallerUp: "caller_up", ELEVENTH;
+    Calls: "calls", ELEVENTH;
 }
 
 impl Change {

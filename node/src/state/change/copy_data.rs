@@ -23,6 +23,9 @@ pub(crate) struct CopyData {
 pub(crate) enum NewData {
     /// A JSON object.
     Whole(ByteString),
+    /// The same, from a worker that has lost its link. The socket's node has not got this data, so
+    /// the state prefers it to that of a later `SocketDetached`.
+    Last(ByteString),
     /// The state ignores the patch unless the copy has the version `base`.
     Patch { base: u64, patch: TextPatch },
     /// Drops the copy, because newer data cannot be stored.

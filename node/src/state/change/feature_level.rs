@@ -76,6 +76,8 @@ impl FeatureLevel {
 
     /// Adds snapshots of format 14. A session filter can accept both forms of a numeric user.
     /// `WorkerStep::Up` names a program, and `SocketUp` the parent of its namespace.
+    ///
+    /// Adds `CallerUp`, `Calls` and `NewData::Last`: the calls of a worker outlive its link.
     pub(crate) const ELEVENTH: Self = Self(11);
 
     /// No node serves below this level, so only the replay of stored logs knows the lower ones.

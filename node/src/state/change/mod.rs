@@ -1,5 +1,6 @@
 //! The changes that nodes propose.
 
+pub(super) mod calls;
 pub(super) mod change_kinds;
 pub(super) mod copy_data;
 pub(super) mod feature_level;
@@ -234,6 +235,8 @@ pub enum Change {
     },
     /// Replaces the copy of `socket.data` that outlives the socket's node.
     CopyData(Box<copy_data::CopyData>),
+    CallerUp(Box<calls::CallerUp>),
+    Calls(calls::Calls),
 }
 
 /// Longer lists of rooms are not repeated as the target, or the change could become too large.
@@ -252,6 +255,15 @@ impl Change {
             | Self::LeaveMatching { namespace, target, .. }
             | Self::DisconnectMatching { namespace, target, .. } => Some((namespace, target)),
             Self::SessionMerge(merge) => Some((&merge.namespace, &merge.target)),
+            _ => None,
+        }
+    }
+
+    /// How many of the next changes the state may skip because of this one.
+    pub(crate) fn guarded_count(&self) -> Option<u32> {
+        match self {
+            Self::Once(once) => Some(once.count),
+            Self::Calls(calls) => Some(calls.count),
             _ => None,
         }
     }

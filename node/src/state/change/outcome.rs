@@ -10,6 +10,9 @@ pub enum Outcome {
     Applied,
     /// The change belongs to a call whose `Once` was refused.
     Skipped,
+    /// The change comes from a link that its worker has replaced, and was skipped. Its receipt fails
+    /// with `NoQuorum`, like that of any change that will never be applied.
+    LinkReplaced,
     /// The node is registered. `last_seq` is the last applied change of its previous incarnation,
     /// or 0. Later changes of that incarnation will never be applied.
     Registered {

@@ -24,9 +24,9 @@ pub(crate) enum SlicedChange {
 pub(crate) struct CallKey(pub(crate) [u8; 16]);
 
 impl CallKey {
-    /// For the calls of a worker, so that its next agent can wait for them.
-    pub(crate) fn of_agent(agent: u64) -> Self {
-        Self(u128::from(agent).to_be_bytes())
+    /// For the calls of a worker's process, so that its next agent can wait for them.
+    pub(crate) fn of_process(process: u64) -> Self {
+        Self(u128::from(process).to_be_bytes())
     }
 }
 

@@ -21,7 +21,7 @@ use super::sessions::key_index::SessionKeys;
 use super::sessions::row::{Session, SessionRow};
 use super::sockets::SocketRow;
 use super::sockets::rooms::RoomRow;
-use super::workers::{KeyPlace, ListedAgent};
+use super::workers::KeyPlace;
 
 /// A socket in the replicated state.
 #[derive(Clone, Copy, Debug)]
@@ -278,13 +278,6 @@ impl State {
     /// The hash of the name of an agent's worker.
     pub(crate) fn name_of_agent(&self, agent: u64) -> Option<u64> {
         self.workers.rows.iter().find(|row| row.agent == agent).map(|row| row.name)
-    }
-
-    /// `None` if the agent has unlisted its worker, or if the incarnation of its node has ended.
-    pub(crate) fn live_agent(&self, agent: u64) -> Option<ListedAgent> {
-        let row = self.workers.rows.iter().find(|row| row.agent == agent)?;
-        let listed = ListedAgent { node: row.owner.node, is_draining: row.is_draining };
-        self.nodes.is_alive(row.owner).then_some(listed)
     }
 
     /// Whether any worker would get a free bucket of placement keys.

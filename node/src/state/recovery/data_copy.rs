@@ -15,4 +15,6 @@ pub(crate) struct DataCopy {
     pub(crate) version: u64,
     /// The log index of the last write that had no `CopyData::read_at`.
     pub(in crate::state) rooms_index: u64,
+    /// The claim of the connection, if the text came as `NewData::Last`.
+    pub(in crate::state) last_of: Option<u64>,
 }

@@ -143,6 +143,7 @@ pub(super) fn encode_socket(id: &SocketBits, history: &SocketHistory) -> proto::
             text: copy.text.as_deref().map(str::to_owned),
             rooms_index: copy.rooms_index,
             version: copy.version,
+            last_of: copy.last_of,
         }),
         node: history.node,
         lost: Some(encode_position(history.incomplete_until)),
@@ -175,8 +176,8 @@ fn decode_socket(socket: proto::KeptSocket) -> Result<SocketHistory, DecodeError
         start: decode_position(socket.start),
         detached_ms: socket.detached_ms,
         data: socket.data.map(Arc::from),
-        copy: socket.copy.map(|proto::DataCopy { text, rooms_index, version }| {
-            Box::new(DataCopy { text: text.map(Arc::from), version, rooms_index })
+        copy: socket.copy.map(|proto::DataCopy { text, rooms_index, version, last_of }| {
+            Box::new(DataCopy { text: text.map(Arc::from), version, rooms_index, last_of })
         }),
         node: socket.node,
         incomplete_until: decode_position(socket.lost),

@@ -1,10 +1,11 @@
-//! Encodes and decodes the tables of feature level 3: idempotency keys, and workers.
+//! Encodes and decodes the tables of feature level 3: idempotency keys, and workers with their calls.
 
 use bytes::Bytes;
 use flotilla_proto::state as proto;
 
 use crate::state::State;
 use crate::state::buckets::Bucket;
+use crate::state::callers::Caller;
 use crate::state::change::Owner;
 use crate::state::workers::{Holder, WorkerRow};
 
@@ -39,7 +40,12 @@ impl State {
             users: row.users.iter().map(user).collect(),
             unused_ms: row.unused_ms,
         });
+        let callers = self.callers.iter().map(|(&process, row)| {
+            let &Caller { link, agent, incarnation, applied, outdated, ended_ms } = row;
+            proto::Caller { process, link, agent, incarnation, applied, outdated, ended_ms }
+        });
         proto::Snapshot {
+            callers: callers.collect(),
             workers: workers.collect(),
             holders: holders.collect(),
             buckets: buckets.collect(),
@@ -72,6 +78,12 @@ impl State {
         }
         for &proto::Holder { name, buckets, missed_ms } in &snapshot.holders {
             self.workers.holders.insert(name, Holder { buckets, missed_ms });
+        }
+        for &row in &snapshot.callers {
+            let proto::Caller { process, link, agent, incarnation, applied, outdated, ended_ms } =
+                row;
+            let row = Caller { link, agent, incarnation, applied, outdated, ended_ms };
+            self.callers.insert(process, row);
         }
         self.workers.epoch = snapshot.worker_epoch;
         for row in &snapshot.buckets {

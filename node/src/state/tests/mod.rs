@@ -1,6 +1,7 @@
 //! Tests each rule of the replicated state by example. The module `model` tests all of them
 //! together.
 
+mod callers;
 mod dead_node_limits;
 mod departures;
 mod ended;

@@ -62,7 +62,7 @@ const HANDSHAKE: &str = "GET /socket.io/?EIO=4&transport=polling HTTP/1.1\r\n";
 /// A node that also serves a namespace without workers, so that handshakes need none.
 async fn start_beside_own_namespace(change: impl FnOnce(&mut Config)) -> TestNode {
     let node = start(change).await;
-    node.io().of("/own");
+    node.io().of("/own").on_connect(async || {});
     node
 }
 

@@ -34,7 +34,9 @@
 //! | a node that dies | `remote_workers.rs` | `channels.rs`, `death_checks.rs` |
 //! | a worker that moves to another node | | `move_requests.rs`, `link_moves.rs` |
 //! | `disconnect` before `connection` | `server_hooks.rs` starts the wait, `routing/end_order.rs` decides, `awaited_ends.rs` asks | `end_queries.rs`, `agent_claims.rs` |
-//! | the order of a worker's emits | | `incoming.rs`, `cores/action_order.rs`, `previous_link.rs` |
+//! | the order of a worker's emits | | `incoming.rs`, `cores/action_order.rs` |
+//! | calls that outlive their link | | `numbered_calls.rs`, `repeated_calls.rs` |
+//! | a removal without a quorum | | `worker_commands.rs`, `waiting_removals.rs` |
 //! | the copy of `socket.data` that outlives a node | | `data_with_rooms.rs` |
 //! | why an event was dropped | `dropped_events.rs` | |
 //!
@@ -141,6 +143,8 @@ pub(crate) struct Gateway {
 struct AgentEntry {
     /// Its queue of notices from other nodes.
     notices: mpsc::Sender<(NodeId, Notice)>,
+    /// Cancelled once it carries out no further frame.
+    has_stopped: CancellationToken,
     /// `None` once its link has ended.
     report: Option<WorkerReport>,
     /// The worker's emits that waited for acks at the last tick.
@@ -355,11 +359,17 @@ impl Gateway {
         lock(&self.agents).get(&agent).map(|entry| entry.notices.clone())
     }
 
-    /// Ends a link that its worker has given up. If this gets lost, the link times out.
-    fn replace_link(&self, agent: u64) {
-        if let Some(queue) = self.agent_queue(agent) {
+    /// Ends a link that its worker has given up. Waits for an agent of this node, whose last emits
+    /// may have skipped the log. Another agent also learns of its end from the state, or times out.
+    async fn replace_link(&self, agent: u64) {
+        let own =
+            lock(&self.agents).get(&agent).map(|it| (it.notices.clone(), it.has_stopped.clone()));
+        if let Some((queue, has_stopped)) = own {
             let channel = ChannelId { node: self.io.cluster().raft().node_id(), agent, slot: 0 };
-            drop(queue.try_send((channel.node, Notice::new(channel, 0, NoticeContent::Replaced))));
+            drop(
+                queue.send((channel.node, Notice::new(channel, 0, NoticeContent::Replaced))).await,
+            );
+            has_stopped.cancelled().await;
         } else if let Some(channel) = self.channel_of(agent) {
             self.notify(channel.node, channel, 0, NoticeContent::Replaced);
         }

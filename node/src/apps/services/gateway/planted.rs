@@ -28,6 +28,10 @@ pub enum GatewayBug {
     FailingWorkerIsChosen,
     /// The clients of a lost worker with the handover `reconnect` stay connected.
     LostWorkerKeepsClients,
+    /// An agent settles calls that are not committed, so that their worker does not repeat them.
+    CallsSettleEarly,
+    /// A new link repeats the calls that the old one has committed since its last `settled`.
+    CallsRepeatTwice,
 }
 
 thread_local! {

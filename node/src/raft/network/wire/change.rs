@@ -10,10 +10,11 @@ use super::WireError;
 use super::presence::{step_from_wire, step_to_wire};
 use crate::socketio::Payload;
 use crate::state::{
-    AddressedNotice, CallKey, Change, CopyData, EmptySpan, FeatureLevel, LogPosition, Login,
-    NewData, NodeUp, Once, Packet, PatchPiece, Pid, ReconnectMode, RecoveryTerms, Revoke,
-    RevokedLogin, SessionEdit, SessionFilter, SessionId, SessionMerge, SocketClaim, SocketId,
-    SocketUp, Target, TextPatch, Ticket, TokenLogin, WorkerStep,
+    AddressedNotice, CallKey, CallerLink, CallerUp, Calls, Change, CopyData, EmptySpan,
+    FeatureLevel, LogPosition, Login, NewData, NodeUp, Once, Packet, PatchPiece, Pid,
+    ReconnectMode, RecoveryTerms, Revoke, RevokedLogin, SessionEdit, SessionFilter, SessionId,
+    SessionMerge, SocketClaim, SocketId, SocketUp, Target, TextPatch, Ticket, TokenLogin,
+    WorkerStep,
 };
 
 pub(super) fn change_to_wire(change: &Change) -> proto::Change {
@@ -96,6 +97,13 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
             renews: claim.renews,
         }),
         Change::CopyData(write) => Kind::CopyData(copy_to_wire(write)),
+        Change::CallerUp(up) => {
+            let CallerUp { link: CallerLink { process, number }, agent, sent, holder } = **up;
+            Kind::CallerUp(proto::CallerUp { process, link: number, agent, sent, holder })
+        }
+        &Change::Calls(Calls { link: CallerLink { process, number }, last, count }) => {
+            Kind::Calls(proto::Calls { process, link: number, last, count })
+        }
         Change::HearDeparted => Kind::HearDeparted(proto::HearDeparted {}),
         Change::DepartedTold { end } => Kind::DepartedTold(proto::DepartedTold { end: *end }),
         Change::WindowExpired { namespace } => {
@@ -269,6 +277,13 @@ pub(super) fn change_from_wire(change: proto::Change) -> Result<Change, WireErro
         })),
         Kind::HearDeparted(proto::HearDeparted {}) => Change::HearDeparted,
         Kind::CopyData(write) => Change::CopyData(Box::new(copy_from_wire(write)?)),
+        Kind::CallerUp(proto::CallerUp { process, link, agent, sent, holder }) => {
+            let link = CallerLink { process, number: link };
+            Change::CallerUp(Box::new(CallerUp { link, agent, sent, holder }))
+        }
+        Kind::Calls(proto::Calls { process, link, last, count }) => {
+            Change::Calls(Calls { link: CallerLink { process, number: link }, last, count })
+        }
         Kind::DepartedTold(told) => Change::DepartedTold { end: told.end },
         Kind::WindowExpired(expired) => {
             Change::WindowExpired { namespace: text(expired.namespace)? }
@@ -402,7 +417,7 @@ fn worker_from_wire(worker: proto::WorkerChange) -> Result<Change, WireError> {
 
 fn copy_to_wire(write: &CopyData) -> proto::CopyData {
     let (data, patch) = match &write.data {
-        NewData::Whole(text) => (Some(text_to_wire(text)), None),
+        NewData::Whole(text) | NewData::Last(text) => (Some(text_to_wire(text)), None),
         NewData::Patch { base, patch } => {
             let piece = |PatchPiece(insert, start, len)| proto::PatchPiece { insert, start, len };
             let pieces = patch.0.iter().cloned().map(piece).collect();
@@ -411,7 +426,8 @@ fn copy_to_wire(write: &CopyData) -> proto::CopyData {
         NewData::Dropped => (None, None),
     };
     let socket = id_to_wire(write.socket.as_str());
-    proto::CopyData { socket, claim: write.claim, data, read_at: write.read_at, patch }
+    let is_last = matches!(write.data, NewData::Last(_));
+    proto::CopyData { socket, claim: write.claim, data, read_at: write.read_at, patch, is_last }
 }
 
 fn copy_from_wire(write: proto::CopyData) -> Result<CopyData, WireError> {
@@ -420,6 +436,7 @@ fn copy_from_wire(write: proto::CopyData) -> Result<CopyData, WireError> {
             let piece = |proto::PatchPiece { insert, start, len }| PatchPiece(insert, start, len);
             NewData::Patch { base, patch: TextPatch(pieces.into_iter().map(piece).collect()) }
         }
+        None if write.is_last => NewData::Last(text(write.data.unwrap_or_default())?),
         None => write.data.map(text).transpose()?.into(),
     };
     let socket = socket_id(&write.socket)?;
@@ -739,6 +756,23 @@ pub(super) mod tests {
                 },
                 read_at: Some(u64::MAX),
             })),
+            Change::CopyData(Box::new(CopyData {
+                socket: SocketId::from_bits([7; 15]),
+                claim: u64::MAX,
+                data: NewData::Last("{}".into()),
+                read_at: None,
+            })),
+            Change::CallerUp(Box::new(CallerUp {
+                link: CallerLink { process: u64::MAX, number: u64::MAX },
+                agent: u64::MAX,
+                sent: u64::MAX,
+                holder: Some(u64::MAX),
+            })),
+            Change::Calls(Calls {
+                link: CallerLink { process: u64::MAX, number: u64::MAX },
+                last: u64::MAX,
+                count: u32::MAX,
+            }),
         ]
     }
 

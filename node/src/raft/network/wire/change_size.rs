@@ -41,6 +41,8 @@ fn variable_bytes(change: &Change) -> usize {
         | Change::DropEndedSockets { .. }
         | Change::NextSlice { .. }
         | Change::Once(_)
+        | Change::CallerUp(_)
+        | Change::Calls(_)
         | Change::RevocationsExpired { .. }
         | Change::PresenceTold { .. }
         | Change::Worker { step: WorkerStep::Draining | WorkerStep::Gone { .. }, .. }
@@ -48,7 +50,7 @@ fn variable_bytes(change: &Change) -> usize {
         Change::NodeUp(up) => text(&up.name) + text(&up.address) + text(&up.version),
         Change::SocketDetached { data, .. } => data.as_ref().map_or(0, text),
         Change::CopyData(write) => match &write.data {
-            NewData::Whole(whole) => text(whole),
+            NewData::Whole(whole) | NewData::Last(whole) => text(whole),
             NewData::Patch { patch, .. } => field(patch.max_bytes()),
             NewData::Dropped => 0,
         },
@@ -210,6 +212,8 @@ mod tests {
             | Change::DropEndedSockets { .. }
             | Change::NextSlice { .. }
             | Change::Once(_)
+            | Change::CallerUp(_)
+            | Change::Calls(_)
             | Change::Worker { .. }
             | Change::EmptySpans { .. }
             | Change::RevocationsExpired { .. }

@@ -49,6 +49,22 @@ fn copy_outlives_its_node_and_ignores_an_older_claim() {
 }
 
 #[test]
+fn repeated_data_of_a_worker_wins_over_the_end_of_its_connection_only() {
+    let mut log = with_copy_at(FeatureLevel::ELEVENTH, "first");
+    let data = NewData::Last("repeated".into());
+    let write = CopyData { socket: socket(1), claim: 0, data, read_at: None };
+    log.propose_all(2, 0, vec![Change::CopyData(Box::new(write))]);
+    for (key, expected) in [(0, "repeated"), (7, "own")] {
+        let end =
+            Change::SocketDetached { socket: socket(1), claim: key, data: Some("own".into()) };
+        log.propose_all(1, 0, vec![end]);
+        let history = log.state.history(&socket(1).to_bits()).unwrap();
+        assert_eq!(history.data.as_deref(), Some(expected));
+        log.propose(1, claim(1, LogPosition::default(), key + 7));
+    }
+}
+
+#[test]
 fn older_data_of_the_owner_does_not_undo_the_data_of_a_join() {
     let mut log = with_copy("first");
     let joined = log.position(2, write(1, 0, "joined", None)).index;

@@ -171,6 +171,7 @@ fn login_of(socket: &Socket) -> String {
     // While an operator turns recovery on, the `welcome` of the worker's node may not show it.
     if socket.adapter().recovery().is_some() {
         login["recovery"] = true.into();
+        login["claim"] = socket.recipient().claim.to_string().into();
     }
     format!(",{login}")
 }

@@ -14,7 +14,7 @@ use crate::adapter::EmitFlags;
 use crate::server::ConnectError;
 use crate::server::room_names::{name_for_worker, to_join, to_select};
 use crate::socketio::{Elements, Payload, to_well_formed};
-use crate::state::{SessionEdit, SessionFilter, TextPatch};
+use crate::state::{SessionEdit, SessionFilter, SocketId, TextPatch};
 
 /// A flag of `emit`: only the sockets of this worker get the packet.
 const OWN_SOCKETS: u64 = 4;
@@ -89,10 +89,18 @@ pub(crate) struct Hello {
     /// `link` of the last `welcome`, if the worker has lost that link.
     #[serde(default)]
     pub(crate) replaces: Option<String>,
-    /// Whether the other end has ended that link without a close frame, as a crashed node does.
-    /// `None` if the worker does not say.
+    /// Set if the worker can number its calls.
     #[serde(default)]
-    pub(crate) reset: Option<bool>,
+    pub(crate) calls: Option<CallsHello>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct CallsHello {
+    pub(crate) process: String,
+    /// Counts the links of the process.
+    pub(crate) link: u64,
+    /// The number of the last call on the earlier links.
+    pub(crate) sent: u64,
 }
 
 /// What each router must know of a worker's [`Hello`].
@@ -138,6 +146,8 @@ pub(crate) struct WorkerFrame {
     pub(crate) text: ByteString,
     /// `None` if the frame is unknown or invalid.
     pub(crate) command: Option<WorkerCommand>,
+    /// The number of the call, or 0.
+    pub(crate) call: u64,
 }
 
 #[derive(Debug)]
@@ -146,6 +156,8 @@ pub(crate) enum WorkerCommand {
     Reply(u64, WorkerReply),
     Socket(SocketNumber, SocketAction),
     Selected(Selection, SocketAction),
+    /// A repeated call for a socket of an earlier link. The inner command has the socket 0.
+    Earlier(Box<EarlierSocket>, Box<Self>),
     /// With the number that the worker has given to this request. The protocol calls it `ask`.
     /// With the time that the application still waits, if it has a limit.
     Fetch(Selection, u64, Option<Duration>),
@@ -168,6 +180,30 @@ pub(crate) enum WorkerCommand {
     Backlog(Backlog),
     /// Invalid if a worker sends it.
     OfAgent(AgentCommand),
+}
+
+impl WorkerCommand {
+    /// Whether this is a leave or a disconnect.
+    pub(crate) fn is_removal(&self) -> bool {
+        match self {
+            Self::Socket(_, action) | Self::Selected(_, action) => {
+                matches!(
+                    action,
+                    SocketAction::Rooms { joins: false, .. } | SocketAction::Disconnect { .. }
+                )
+            }
+            Self::Earlier(_, command) => command.is_removal(),
+            _ => false,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct EarlierSocket {
+    pub(crate) namespace: String,
+    pub(crate) id: SocketId,
+    /// `None` without recovery.
+    pub(crate) claim: Option<u64>,
 }
 
 /// The frames that an agent adds to the replies of its worker, for the router of another node.
@@ -310,7 +346,7 @@ impl AgentCommand {
 
 impl WorkerFrame {
     pub(crate) fn new(text: impl Into<ByteString>, command: WorkerCommand) -> Self {
-        Self { text: text.into(), command: Some(command) }
+        Self { text: text.into(), command: Some(command), call: 0 }
     }
 
     pub(crate) fn accept(SocketNumber(socket): SocketNumber) -> Self {
@@ -343,10 +379,20 @@ pub(crate) fn parse_message(
 ) -> Option<impl Iterator<Item = WorkerFrame>> {
     let frames: Vec<&RawValue> = serde_json::from_str(text).ok()?;
     let mut attachments = attachments.into_iter();
-    Some(frames.into_iter().skip(1).map(move |frame| {
-        let elements = Elements::of(frame.get());
-        let mut reader = CommandParser { message: text, elements, attachments: &mut attachments };
-        WorkerFrame { text: text.slice_ref(frame.get()), command: reader.command() }
+    let mut call = 0;
+    Some(frames.into_iter().skip(1).map(RawValue::get).filter_map(move |frame| {
+        if let Ok(number) = frame.parse() {
+            call = number;
+            return None;
+        }
+        let elements = Elements::of(frame);
+        let attachments = &mut attachments;
+        let mut reader = CommandParser { message: text, elements, attachments, earlier: None };
+        let mut command = reader.command();
+        if let Some(socket) = reader.earlier {
+            command = command.map(|command| WorkerCommand::Earlier(socket, command.into()));
+        }
+        Some(WorkerFrame { text: text.slice_ref(frame), command, call: std::mem::take(&mut call) })
     }))
 }
 
@@ -354,6 +400,7 @@ struct CommandParser<'a> {
     message: &'a ByteString,
     elements: Elements<'a>,
     attachments: &'a mut std::vec::IntoIter<Bytes>,
+    earlier: Option<Box<EarlierSocket>>,
 }
 
 impl CommandParser<'_> {
@@ -395,8 +442,8 @@ impl CommandParser<'_> {
                 let edit = SessionEdit { set: self.value()?, remove: self.value()? };
                 WorkerCommand::Socket(socket, SocketAction::SetSession(Box::new(edit)))
             }
-            "data" => WorkerCommand::Reply(self.number()?, WorkerReply::Data(self.text("{")?)),
-            "data_unsaved" => WorkerCommand::Reply(self.number()?, WorkerReply::DataUnsaved),
+            "data" => WorkerCommand::Reply(self.socket()?.0, WorkerReply::Data(self.text("{")?)),
+            "data_unsaved" => WorkerCommand::Reply(self.socket()?.0, WorkerReply::DataUnsaved),
             "accept" => WorkerCommand::Reply(self.number()?, WorkerReply::Accept),
             "admit" => WorkerCommand::Reply(self.number()?, WorkerReply::Admit),
             "refuse" => WorkerCommand::Reply(self.number()?, self.refusal()),
@@ -504,7 +551,16 @@ impl CommandParser<'_> {
     }
 
     fn socket(&mut self) -> Option<SocketNumber> {
-        self.number().map(SocketNumber)
+        let element = self.elements.next()?;
+        if !element.starts_with('[') {
+            return element.parse().ok().map(SocketNumber);
+        }
+        let (namespace, id, claim): (String, &str, Option<&str>) =
+            serde_json::from_str(element).ok()?;
+        let claim = claim.map(str::parse).transpose().ok()?;
+        let socket = EarlierSocket { namespace, id: id.parse().ok()?, claim };
+        self.earlier = Some(socket.namespace.starts_with('/').then(|| socket.into())?);
+        Some(SocketNumber(0))
     }
 
     fn value<T: DeserializeOwned>(&mut self) -> Option<T> {
@@ -601,6 +657,20 @@ mod tests {
             let text = format!(r#"[0,["where",{filter},"emit","/",[],[],["a"],0,0,0,0]]"#);
             assert!(parse(&text, &[]).unwrap()[0].command.is_none(), "{filter}");
         }
+    }
+
+    #[test]
+    fn number_belongs_to_the_next_frame_and_a_repeated_call_names_its_socket() {
+        let id = SocketId::random();
+        let text =
+            format!(r#"[0,7,["leave",["/","{id}","9"],["a"]],["done",1],8,["join",["/"],[]]]"#);
+        let frames = parse(&text, &[]).unwrap();
+        assert_eq!(frames.iter().map(|frame| frame.call).collect::<Vec<_>>(), [7, 0, 8]);
+        let Some(command @ WorkerCommand::Earlier(socket, _)) = &frames[0].command else {
+            panic!("{frames:?}")
+        };
+        assert_eq!((socket.id, socket.claim, command.is_removal()), (id, Some(9), true));
+        assert!(frames[2].command.is_none());
     }
 
     #[test]

@@ -54,6 +54,11 @@ impl<T> Unconfirmed<T> {
         self.messages.push_back(message);
     }
 
+    /// Forgets the messages from number `end` on. The other end must not have any of them.
+    pub(crate) fn truncate(&mut self, end: u64) {
+        self.messages.truncate(end.saturating_sub(self.first) as usize);
+    }
+
     /// The other end has all messages before number `received`.
     pub(crate) fn confirm(&mut self, received: u64) {
         while self.first < received && self.messages.pop_front().is_some() {

@@ -18,6 +18,8 @@ use crate::apps::services::gateway::protocol::{RouterSlot, SocketNumber};
 #[derive(Serialize, Deserialize)]
 pub(super) struct AgentState {
     pub(super) id: u64,
+    #[serde(default)]
+    pub(super) last_call: u64,
     /// Also the router of the old node.
     pub(super) routers: Vec<MovedRouter>,
     pub(super) last_slot: RouterSlot,

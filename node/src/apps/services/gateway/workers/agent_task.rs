@@ -10,6 +10,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::WorkerAgent;
@@ -21,7 +22,6 @@ use super::death_checks::{incarnation_token, report_fence};
 use super::link::Link;
 use super::option_check;
 use super::pending_changes::PendingStep;
-use super::previous_link::{self, PreviousLink};
 use super::server_events::send_server_event;
 use super::worker_stream::{EndCause, StreamEnd, WorkerMessage, WorkerStream};
 use crate::apps::services::gateway::clients::WorkerId;
@@ -54,6 +54,9 @@ const MAX_PROPOSED_BYTES: usize = 4 << 20;
 /// A worker may give its node up after this much more silence than the cluster tolerates.
 const SILENCE_MARGIN: Duration = Duration::from_secs(2);
 
+/// How often an agent reads the state while it waits for a sliced call of an earlier link.
+const SLICED_CALL_POLL: Duration = Duration::from_millis(5);
+
 /// The sources of work for an agent, other than its worker.
 pub(super) struct AgentInputs {
     pub(super) router: Arc<Notify>,
@@ -75,7 +78,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     }
     let replaced = hello.replaces.as_ref().and_then(|link| link.parse().ok());
     if let Some(agent) = replaced {
-        gateway.replace_link(agent);
+        gateway.replace_link(agent).await;
     }
     let mut state = None;
     let mut arrival = None;
@@ -105,8 +108,11 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
         }
     }
     agent.link.warn_of_hidden_namespace(&[]);
+    let has_stopped = CancellationToken::new();
+    let stop_guard = has_stopped.clone().drop_guard();
     let entry = AgentEntry {
         notices: notice_sender,
+        has_stopped,
         report: None,
         awaited_acks: 0,
         #[cfg(feature = "planted-bugs")]
@@ -120,14 +126,17 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     agent.channels.check_channels(&mut agent.link, &mut agent.requests);
     if let Some(previous) = replaced {
         agent.channels.report_survivor(&mut agent.link, previous);
-        agent.incoming.previous = PreviousLink::follow(&agent.link, previous);
     }
+    agent.incoming.check_sliced_call(&agent.link);
     let served = agent.serve(&mut stream, &mut inputs).await;
     let has_left = agent.link.phase.is(LinkStep::Releasing);
     let moving = match served {
         Ok(()) => agent.end_old_link(&mut stream, &mut inputs).await,
         Err(end) => Err(end),
     };
+    agent.incoming.frames.clear();
+    agent.link.log_last_call();
+    drop(stop_guard);
     agent.publish(None);
     match moving {
         Ok(state) => {
@@ -150,7 +159,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
             if cause != EndCause::Other && !agent.link.phase.is_stopping() {
                 gateway.count_lost_worker();
             }
-            // This worker dials another node after the close, and names no link to follow.
+            // This worker dials another node after the close, and may number no calls.
             if has_left && gateway.stopping.is_cancelled() {
                 agent.complete_actions(&mut inputs).await;
             }
@@ -191,7 +200,6 @@ impl Gateway {
             "proxy_secret": node.proxy_secret,
             "heartbeat_ms": config.heartbeat().as_millis() as u64,
             "timeout_ms": config.worker_timeout.as_millis() as u64,
-            "dead_after_ms": (node.lease + self.stall_grace()).as_millis() as u64,
             "max_message_bytes": config.max_message_bytes,
             "max_data_bytes": config.max_data_bytes,
             "features": features,
@@ -218,12 +226,19 @@ impl WorkerAgent {
                 self.listing.keys.renew(Duration::MAX, Instant::now());
             }
         }
+        if !self.link.register_calls() {
+            return Err(StreamEnd::Unlisted);
+        }
         self.listing.list(&self.link).await?;
+        let settled = self.link.resume_calls()?;
         let channel = self.channels.channel_id(&self.link);
         let Link { gateway, hello, worker, outgoing, .. } = &mut self.link;
         let names = hello.namespaces.clone();
         if !has_moved {
-            let welcome = gateway.welcome(channel.agent);
+            let mut welcome = gateway.welcome(channel.agent);
+            if let Some(settled) = settled {
+                welcome["settled"] = settled.into();
+            }
             outgoing.queue_frame("welcome", format_args!("{welcome}"));
         }
         let mut remote = lock(&gateway.remote_workers);
@@ -242,14 +257,13 @@ impl WorkerAgent {
         inputs: &mut AgentInputs,
     ) -> Result<(), StreamEnd> {
         let mut pings = every(self.link.gateway.config.heartbeat());
-        let mut polls = every(previous_link::POLL);
+        let mut polls = every(SLICED_CALL_POLL);
         let mut stopping = pin!(self.link.gateway.stopping.clone().cancelled_owned().fuse());
         while !self.link.phase.is_suspended() {
             if self.link.outage.has_node_ended() {
                 return Err(StreamEnd::NodeEnded);
             }
             self.check_arrival();
-            let awaits_previous_node = self.incoming.awaits_previous_node(&self.link);
             let has_capacity = self.link.outgoing.has_capacity();
             tokio::select! {
                 progress = poll_fn(|context| self.poll_worker(context, stream, has_capacity)) => {
@@ -264,27 +278,24 @@ impl WorkerAgent {
                 Some(response) = inputs.responses.recv(), if has_capacity => {
                     self.requests.open.handle_response(response, &mut self.link.outgoing);
                 }
-                _ = polls.tick(), if awaits_previous_node => {
-                    self.incoming.check_previous_link(&self.link);
+                _ = polls.tick(), if self.incoming.follows_sliced_call => {
+                    self.incoming.check_sliced_call(&self.link);
                     self.run_incoming();
                 }
                 _ = inputs.ticks.tick() => {
                     self.handle_tick();
-                    // `poll_worker` ends a link that is only replaced.
-                    if !awaits_previous_node && self.has_node_failed() {
-                        self.check_link()?;
+                    self.check_link()?;
+                    // The feature level may have risen.
+                    if self.link.phase.stays() {
+                        self.link.register_calls();
                     }
+                    self.link.settle_calls();
                     self.listing.renew_lease(&mut self.link);
                     report_fence(&mut self.link);
                     check_claims(&mut self.link, &mut self.channels);
                     self.link.outgoing.handle_tick(self.may_read() && self.link.may_write());
                     self.run_incoming();
-                    if awaits_previous_node {
-                        // The answer to `move` would wait, too.
-                        self.link.gateway.wait_for_busy_workers();
-                    } else {
-                        self.moves.check_move(&mut self.link, &self.channels, stream);
-                    }
+                    self.moves.check_move(&mut self.link, &self.channels, stream);
                     let delay = self.link.gateway.config.heartbeat() * stream.late_pongs();
                     let report = self.load.report_load(&self.link, &self.incoming, delay);
                     self.publish(Some(report));
@@ -307,7 +318,9 @@ impl WorkerAgent {
     pub(super) fn check_link(&self) -> Result<(), StreamEnd> {
         if self.link.outage.has_node_ended() {
             Err(StreamEnd::NodeEnded)
-        } else if self.replacement.is_noted() {
+        } else if let Some(end) = &self.link.end {
+            Err(end.clone())
+        } else if self.link.is_replaced() {
             Err(StreamEnd::Replaced)
         } else if self.link.cluster.raft().is_out_of_service() {
             Err(StreamEnd::OutOfService)
@@ -316,17 +329,12 @@ impl WorkerAgent {
         }
     }
 
-    fn has_node_failed(&self) -> bool {
-        self.link.outage.has_node_ended() || self.link.cluster.raft().is_out_of_service()
-    }
-
     pub(super) fn handle_tick(&mut self) {
         // The lease is read first, because a new one may belong to the next incarnation.
         let has_lease = !self.link.cluster.raft().lease_left().is_zero();
         self.link.has_node_ended();
         self.link.outage.note_awake(Instant::now(), has_lease);
         self.check_quorum();
-        self.incoming.check_previous_link(&self.link);
         self.link.pending.order.handle_tick();
         self.data.handle_tick(Instant::now());
         self.link.sockets.forget_ended(&self.link.outgoing);
@@ -343,6 +351,9 @@ impl WorkerAgent {
         has_capacity: bool,
     ) -> Poll<Result<(), StreamEnd>> {
         self.finish_steps(context);
+        if self.link.calls.is_due() {
+            self.link.settle_calls();
+        }
         self.quiet_timer.poll_closes(&mut self.link, &mut self.channels, context);
         self.requests.poll_emits(&mut self.link, context);
         let was_full = !self.link.outgoing.has_capacity();
@@ -356,21 +367,17 @@ impl WorkerAgent {
         if self.link.outage.has_node_ended() {
             return Poll::Ready(Err(StreamEnd::NodeEnded));
         }
-        // Other tasks can change the result, so both decisions use this one.
-        let may_read = self.may_read();
-        if may_read && let Poll::Ready(message) = stream.poll_message(context) {
-            // A worker that has another link has not crashed.
-            let WorkerMessage { text, attachments, .. } = message.map_err(|end| {
-                if self.replacement.is_noted() { StreamEnd::Replaced } else { end }
-            })?;
+        if let Some(end) = &self.link.end {
+            return Poll::Ready(Err(end.clone()));
+        }
+        if self.may_read()
+            && let Poll::Ready(message) = stream.poll_message(context)
+        {
+            let WorkerMessage { text, attachments, .. } = message?;
             let frames = parse_message(&text, attachments).ok_or(StreamEnd::Malformed)?;
-            self.replacement.note_message();
             self.incoming.frames.extend(frames);
             self.run_incoming();
             return Poll::Ready(Ok(()));
-        }
-        if self.replacement.is_complete(context) && !self.reads_later(may_read) {
-            return Poll::Ready(Err(StreamEnd::Replaced));
         }
         // The write may have made room for answers that were not polled above.
         let has_stalled = was_full && self.link.outgoing.has_capacity();
@@ -421,16 +428,9 @@ impl WorkerAgent {
             bytes
         };
         self.incoming.frames.is_empty()
-            && !self.incoming.awaits_previous_node(&self.link)
             && self.link.phase.may_act()
             && self.open_steps() < MAX_PENDING_CHANGES
             && (self.link.pending.is_empty() || proposed_bytes() < MAX_PROPOSED_BYTES)
-    }
-
-    /// Whether only earlier changes keep the agent from the worker's next frame.
-    fn reads_later(&self, may_read: bool) -> bool {
-        self.incoming.awaits_previous_node(&self.link)
-            || (!may_read && (self.incoming.is_held(&self.link) || !self.link.pending.is_empty()))
     }
 
     /// Completes the worker's actions, so that those of the next worker follow them.
@@ -457,9 +457,6 @@ impl WorkerAgent {
         while self.channels.routers.iter().len() > 0
             || self.listing.must_retry_unlisting(&self.link)
         {
-            if self.replacement.is_noted() {
-                self.listing.note_replaced(&self.link);
-            }
             tokio::select! {
                 Some((from, notice)) = inputs.notices.recv() => self.handle_notice(from, notice),
                 _ = inputs.ticks.tick() => self.handle_tick(),
@@ -496,7 +493,7 @@ impl WorkerAgent {
         listing.retry_unlisting(link);
         // Otherwise each router sees the end of this node in its log, behind the last replies.
         if !link.has_node_ended() {
-            link.one_entry().run(|| channels.finish_channels(link));
+            link.one_entry().even_if_replaced().run(|| channels.finish_channels(link));
         }
         channels.routers.withdraw_offers();
     }

@@ -65,7 +65,8 @@ pub(super) fn report_refusal(channel: &RouterChannel, link: &Link) -> Option<Cha
         && link.phase.is(LinkStep::Serving)
         && link.hello.abilities().is_replaced_by_reconnect();
     let propose = || link.gateway.propose_closed(channel.node(), channel.id(), channel.received());
-    (is_lost && !link.one_entry().run(propose).has_failed()).then_some(ChannelLoss::Refused)
+    let is_told = is_lost && !link.one_entry().even_if_replaced().run(propose).has_failed();
+    is_told.then_some(ChannelLoss::Refused)
 }
 
 /// The agent's ends of its channels. `replies.rs` fills them.

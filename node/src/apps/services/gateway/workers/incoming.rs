@@ -6,13 +6,12 @@ use bytestring::ByteString;
 
 use super::cores::action_order::Mark;
 use super::link::Link;
-use super::previous_link::PreviousLink;
 use super::used_namespace::UsedNamespace;
 use crate::adapter::{Adapter, EmitFlags};
 use crate::apps::services::gateway::protocol::{
     RouterSlot, SocketAction, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply, slot_of,
 };
-use crate::state::{MANY_SOCKETS, SocketId, State, Target};
+use crate::state::{CallKey, MANY_SOCKETS, SocketId, State, Target};
 
 /// The changes of a message with more frames do not fit into one log entry anyway.
 const LONG_MESSAGE: usize = 4096;
@@ -24,8 +23,8 @@ const CHANGES_AT_ONCE: usize = 512;
 pub(super) struct Incoming {
     /// The frames of the worker's last message that are not carried out yet.
     pub(super) frames: VecDeque<WorkerFrame>,
-    /// The worker's lost link, while its changes are not settled.
-    pub(super) previous: Option<PreviousLink>,
+    /// Whether a sliced call from an earlier link of the worker still runs.
+    pub(super) follows_sliced_call: bool,
 }
 
 impl Incoming {
@@ -63,18 +62,16 @@ impl Incoming {
         }
     }
 
-    /// Whether all frames wait for a sliced call, or for the changes of the previous link.
+    /// Whether all frames wait for a sliced call.
     pub(super) fn is_held(&self, link: &Link) -> bool {
-        (link.pending.has_sliced_call() || self.previous.is_some()) && can_overtake(link)
+        (link.pending.has_sliced_call() || self.follows_sliced_call) && can_overtake(link)
     }
 
-    /// The link must not end during this wait, because the next link follows only this one.
-    pub(super) fn awaits_previous_node(&self, link: &Link) -> bool {
-        self.previous.as_ref().is_some_and(PreviousLink::may_have_changes) && can_overtake(link)
-    }
-
-    pub(super) fn check_previous_link(&mut self, link: &Link) {
-        self.previous = self.previous.take().and_then(|previous| previous.check(link));
+    /// The link must be listed, so that the state of this node has all calls of the earlier ones.
+    pub(super) fn check_sliced_call(&mut self, link: &Link) {
+        let key = CallKey::of_process(link.process);
+        self.follows_sliced_call =
+            link.cluster.raft().read_state(|state| state.running_call_with(key).is_some());
     }
 
     /// Before a call for a selection, a Node.js worker sends one frame for each of its own sockets.

@@ -8,11 +8,14 @@ use super::cores::link_phase::LinkPhase;
 use super::cores::outage::Outage;
 use super::cores::outgoing::Outgoing;
 use super::cores::sockets::Sockets;
+use super::numbered_calls::NumberedCalls;
 use super::pending_changes::PendingChanges;
 use super::used_namespace::UsedNamespace;
+use super::worker_stream::StreamEnd;
 use crate::adapter::Cluster;
 use crate::apps::services::gateway::Gateway;
 use crate::apps::services::gateway::clients::WorkerId;
+use crate::apps::services::gateway::placement::hash_of;
 use crate::apps::services::gateway::protocol::{Hello, WorkerCommand};
 use crate::raft::{Persistence, ProposalQueue, Status};
 
@@ -21,6 +24,8 @@ pub(super) struct Link {
     pub(super) cluster: Arc<Cluster>,
     /// The agent's id. Random, so that a restarted node does not use it again. A move keeps it.
     pub(super) id: u64,
+    /// Names the worker's process across its links. Random if its hello has no `calls`.
+    pub(super) process: u64,
     pub(super) hello: Hello,
     /// The id of the worker in the router of this node.
     pub(super) worker: WorkerId,
@@ -29,6 +34,9 @@ pub(super) struct Link {
     pub(super) sockets: Sockets<UsedNamespace>,
     pub(super) outgoing: Outgoing,
     pub(super) pending: PendingChanges,
+    pub(super) calls: NumberedCalls,
+    /// Set if the agent must carry out no further frame, although its node lives.
+    pub(super) end: Option<StreamEnd>,
 }
 
 /// Makes proposed changes persistent, and puts them into one log entry.
@@ -38,30 +46,40 @@ impl OneEntry {
     pub(super) fn run<R>(self, propose: impl FnOnce() -> R) -> R {
         self.0.in_one_entry(self.1, propose)
     }
+
+    /// For the end of a channel, which must arrive even if the worker has another link.
+    pub(super) fn even_if_replaced(self) -> Self {
+        Self(self.0, Persistence { link: None, ..self.1 })
+    }
 }
 
 impl Link {
     pub(super) fn new(gateway: Arc<Gateway>, hello: Hello) -> Self {
         let cluster = gateway.io.cluster().clone();
+        let id = crate::random::number();
         Self {
             // No incarnation has the number 0, so the agent then ends at once.
             outage: Outage::new(cluster.raft().incarnation().unwrap_or(0), gateway.node.lease)
                 .with_stall_grace(gateway.stall_grace()),
             gateway,
             cluster,
-            id: crate::random::number(),
+            id,
+            process: hello.calls.as_ref().map_or(id, |calls| hash_of(&calls.process)),
             hello,
             worker: WorkerId::NONE,
             phase: LinkPhase::default(),
             sockets: Sockets::new(),
             outgoing: Outgoing::default(),
             pending: PendingChanges::default(),
+            calls: NumberedCalls::default(),
+            end: None,
         }
     }
 
     pub(super) fn one_entry(&self) -> OneEntry {
         let passes_fence = self.outage.waits_for_quorum();
-        let persistence = Persistence { incarnation: self.outage.incarnation(), passes_fence };
+        let incarnation = self.outage.incarnation();
+        let persistence = Persistence { incarnation, passes_fence, link: self.calls.link };
         OneEntry(self.cluster.raft().proposals().clone(), persistence)
     }
 

@@ -119,6 +119,7 @@ impl WorkerAgent {
         let routers = channels.routers.iter_mut().map(RouterChannel::export);
         let state = AgentState {
             id: link.id,
+            last_call: link.calls.last_run,
             routers: routers.chain([own_router]).collect(),
             last_slot: channels.routers.last_slot(),
             sockets,
@@ -212,6 +213,7 @@ impl WorkerAgent {
         let Self { link, channels, requests, .. } = self;
         let own_node = link.cluster.raft().node_id();
         link.id = state.id;
+        link.calls.last_run = state.last_call;
         let sockets = (state.sockets, state.claims, state.stale_rooms);
         link.sockets.import(sockets, |name| link.gateway.use_namespace(name));
         link.outgoing = Outgoing::import(state.origins);

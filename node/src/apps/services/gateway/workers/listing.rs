@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::cores::key_lease::{KeyLease, Listing};
 use super::link::Link;
 use super::worker_stream::StreamEnd;
-use crate::apps::services::gateway::placement::{Placement, SINGLE_KEY, hash_of};
+use crate::apps::services::gateway::placement::{Placement, SINGLE_KEY};
 use crate::apps::services::gateway::protocol::Frames;
 use crate::raft::Receipt;
 use crate::state::{Change, FeatureLevel, Outcome, WorkerStep, bucket_of};
@@ -20,7 +20,6 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct WorkerListing {
     pub(super) keys: KeyLease,
-    has_noted_replacement: bool,
 }
 
 impl WorkerListing {
@@ -29,7 +28,7 @@ impl WorkerListing {
         if self.keys.listing() != Listing::Unlisted {
             return Ok(());
         }
-        let name = if link.hello.name.is_empty() { link.id } else { hash_of(&link.hello.name) };
+        let name = link.holder_name();
         let application = link.hello.application.as_str().into();
         let has_programs = link.cluster.raft().feature_level() >= FeatureLevel::ELEVENTH;
         let program = if has_programs { link.hello.program.as_str() } else { "" }.into();
@@ -66,14 +65,6 @@ impl WorkerListing {
             || !propose_step(link, WorkerStep::Gone { may_return }).has_failed()
         {
             self.keys.handle_left();
-        }
-    }
-
-    /// Tells the worker's next agent that this one has no further changes, although the worker
-    /// stays listed until its lease ends. The link must have ended.
-    pub(super) fn note_replaced(&mut self, link: &Link) {
-        if matches!(self.keys.listing(), Listing::Leaving { .. }) && !self.has_noted_replacement {
-            self.has_noted_replacement = !propose_step(link, WorkerStep::Draining).has_failed();
         }
     }
 

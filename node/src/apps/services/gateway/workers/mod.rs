@@ -24,17 +24,18 @@ mod link_moves;
 mod listing;
 mod metered_stream;
 mod move_requests;
+mod numbered_calls;
 mod option_check;
 mod pending_changes;
-mod previous_link;
 mod quiet_timer;
-mod replacement;
+mod repeated_calls;
 mod replies;
 mod requests;
 mod room_changes;
 mod server_events;
 mod steady_time;
 mod used_namespace;
+mod waiting_removals;
 mod warnings;
 mod worker_actions;
 mod worker_commands;
@@ -65,11 +66,11 @@ use link::Link;
 use listing::WorkerListing;
 use move_requests::MoveRequests;
 use quiet_timer::QuietTimer;
-use replacement::Replacement;
 use requests::Requests;
 use server_events::ServerEvents;
 use worker_actions::Actions;
 use worker_load::LoadReporter;
+use worker_stream::StreamEnd;
 
 /// A worker that returns has not crashed, so its unhandled frames count fewer losses. Otherwise two
 /// broken links would make its whole backlog pass one event at a time.
@@ -87,7 +88,6 @@ struct WorkerAgent {
     moves: MoveRequests,
     load: LoadReporter,
     quiet_timer: QuietTimer,
-    replacement: Replacement,
 }
 
 impl WorkerAgent {
@@ -104,7 +104,6 @@ impl WorkerAgent {
             moves: MoveRequests::default(),
             load: LoadReporter::default(),
             quiet_timer: QuietTimer(Box::pin(sleep_until(Instant::now()))),
-            replacement: Replacement::default(),
         }
     }
 
@@ -119,7 +118,8 @@ impl WorkerAgent {
 
     fn handle_notice(&mut self, from: NodeId, notice: Notice) {
         if notice.content == NoticeContent::Replaced {
-            return self.replacement.note();
+            self.link.end = Some(StreamEnd::Replaced);
+            return;
         }
         if let NoticeContent::EndsQuery(query) = notice.content {
             let Self { link, channels, requests, moves, .. } = self;

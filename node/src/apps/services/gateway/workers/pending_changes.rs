@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use super::cores::action_order::{ActionOrder, Mark, StepNumber};
 use super::used_namespace::UsedNamespace;
+use super::waiting_removals::WaitingRemovals;
 use crate::adapter::AnswersFuture;
 use crate::apps::services::gateway::protocol::{
     RouterSlot, Selection, SocketNumber, WorkerCommand, WorkerFrame,
@@ -21,8 +22,7 @@ use crate::state::{Namespace, Rooms, Target};
 /// Work that the agent does once the change of the step, and all earlier changes, are committed or
 /// have failed.
 pub(super) enum PendingStep {
-    /// An emit or a disconnect. If it fails, the worker gets a warning, except
-    /// for [`ErrorKind::Gone`].
+    /// An emit. If it fails, the worker gets a warning, except for [`ErrorKind::Gone`].
     Action,
     /// A volatile emit in the log. If it fails, it only counts as dropped.
     Volatile,
@@ -32,6 +32,8 @@ pub(super) enum PendingStep {
     Barrier { request: u64, namespace: Arc<UsedNamespace>, after: StepNumber },
     /// An action that ends one socket, and its connection too if the flag is set.
     Disconnect(SocketNumber, bool),
+    /// An action that ends the sockets of a selection in this namespace.
+    DisconnectAll(Namespace),
     /// An action that changes a session.
     Session(SocketNumber),
     /// An emit with an ack. If it has succeeded, the agent starts to pass its answers to the
@@ -73,14 +75,12 @@ pub(super) struct RoomChange {
     pub(super) left: Rooms,
     /// For [`ActionTarget::Selection`].
     pub(super) selected: Option<Box<Target>>,
-    /// The agent waits no longer, but the change is committed when the quorum returns.
-    pub(super) is_delayed: bool,
 }
 
 impl RoomChange {
     pub(super) fn new(request: u64, namespace: Arc<UsedNamespace>, target: ActionTarget) -> Self {
         let left = Rooms::new();
-        Self { request, namespace, target, left, selected: None, is_delayed: false }
+        Self { request, namespace, target, left, selected: None }
     }
 }
 
@@ -101,7 +101,8 @@ pub(super) enum StepOutcome {
     Done,
     /// The change was invalid, the queue has refused it, or the agent waits no longer.
     Failed(ErrorKind),
-    /// The incarnation of the node has ended. If `is_certain`, the change was not committed.
+    /// The incarnation of the node has ended, or the worker has another link. If `is_certain`, the
+    /// change was not committed.
     Lost {
         is_certain: bool,
     },
@@ -147,6 +148,7 @@ pub(super) struct PendingChanges {
     /// Alive until the sliced call of the worker has ended, also after `give_up`.
     sliced_call: Weak<()>,
     pub(super) order: ActionOrder,
+    pub(super) removals: WaitingRemovals,
 }
 
 impl PendingChanges {
@@ -218,18 +220,30 @@ impl PendingChanges {
     /// Stops waiting for the cluster: all pending changes count as failed, although they may still
     /// be committed. Acks that wait in the log are sent only then.
     pub(super) fn give_up(&mut self) {
+        self.give_up_from(0);
+    }
+
+    pub(super) fn give_up_last(&mut self) {
+        self.give_up_from(self.steps.len().saturating_sub(1));
+    }
+
+    fn give_up_from(&mut self, first: usize) {
         self.last_packet = None;
         let error = if self.has_sliced_call() { ErrorKind::Timeout } else { ErrorKind::NoQuorum };
-        for step in &mut self.steps {
-            if let PendingStep::Rooms(change) = &mut step.step {
-                change.is_delayed |= step.is_accepted;
-            }
+        for step in self.steps.range_mut(first..) {
             let was_accepted = std::mem::take(&mut step.is_accepted);
             if matches!(step.step, PendingStep::Ack { .. }) {
                 (step.change, step.step) = (None, PendingStep::Action);
-            } else if step.change.is_some() {
+            } else if let Some(change) = step.change.take() {
                 let error = if was_accepted { error } else { ErrorKind::NoQuorum };
                 step.change = Some(Agreed::refused(error));
+                match &step.step {
+                    PendingStep::Rooms(it) if !it.left.is_empty() => {
+                        self.removals.add(it.namespace.adapter.name(), &it.left, change);
+                    }
+                    PendingStep::DisconnectAll(name) => self.removals.add(name, &[], change),
+                    _ => {}
+                }
             }
         }
     }

@@ -228,11 +228,15 @@ impl Channels {
         packet_of: Option<&Namespace>,
     ) {
         if action.has_failed() {
-            // The acks from here to the end of the message are withheld.
-            link.outage.set_message_failed(true);
-            self.routers.set_failed(true);
+            self.fail_message(link);
         }
         link.pending.push_action(action, step, packet_of)
+    }
+
+    /// Withholds the acks from here to the end of the worker's message.
+    pub(super) fn fail_message(&mut self, link: &mut Link) {
+        link.outage.set_message_failed(true);
+        self.routers.set_failed(true);
     }
 }
 

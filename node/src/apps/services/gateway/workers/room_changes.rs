@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tracing::warn;
-
 use super::cores::action_order::{Mark, StepNumber};
 use super::cores::known_rooms::KnownRooms;
 use super::cores::open_requests::TaskRequest;
@@ -14,18 +12,12 @@ use super::pending_changes::{ActionTarget, PendingStep, RoomChange};
 use super::requests::Requests;
 use super::used_namespace::UsedNamespace;
 use super::warnings::Refused;
-use crate::apps::services::gateway::protocol::{Frames, Json, name_for_worker};
+use crate::apps::services::gateway::protocol::{Frames, Json};
 use crate::server::ErrorKind;
 
 /// A confirmation waits this many times `cluster.lease` for other nodes, plus the stall grace. The
 /// cluster declares a silent node dead before that, even if it must elect a leader first.
 pub(super) const LEASES: u32 = 3;
-
-/// The released log target, which the filters of users may name.
-const LOG_TARGET: &str = "flotilla::apps::services::gateway::workers::room_asks";
-
-/// The warning for one failed call names this many of its leaves.
-const MAX_NAMED_LEAVES: usize = 100;
 
 /// Handles a `sockets_join` or `sockets_leave` without rooms, which is a barrier for the earlier
 /// ones.
@@ -44,7 +36,10 @@ pub(super) fn finish_barrier(
     after: StepNumber,
 ) {
     match link.pending.order.take_rooms_failure(after) {
-        Some(error) => fail_request(link, request, error, ""),
+        Some(error) => {
+            link.warn_of_action(Refused::Request(request), error);
+            link.outgoing.end_request(request, false);
+        }
         None => confirm_after_peers(link, requests, request, namespace),
     }
 }
@@ -65,17 +60,15 @@ pub(super) fn finish_rooms(
         Err(ErrorKind::Gone) => link.outgoing.end_request(request, false),
         Err(error) => {
             link.pending.order.fail_rooms(error, request != 0);
-            // A removed user must not count as a member while the leave is on its way.
-            let will_leave = change.is_delayed && !change.left.is_empty();
-            let undone = if will_leave { String::new() } else { restore_rooms(link, &change) };
-            fail_request(link, request, error, &undone);
+            if change.left.is_empty() {
+                undo_join(link, &change);
+                link.warn_of_action(Refused::Request(request), error);
+            } else {
+                link.warn_of_removal(Refused::Request(request), error);
+            }
+            link.outgoing.end_request(request, false);
         }
     }
-}
-
-fn fail_request(link: &mut Link, request: u64, error: ErrorKind, details: &str) {
-    link.warn_of_action(Refused::Request(request), error, details);
-    link.outgoing.end_request(request, false);
 }
 
 fn confirm_after_peers(
@@ -102,13 +95,13 @@ fn check_socket(link: &Link, target: ActionTarget) -> Result<(), ErrorKind> {
     link.cluster.raft().read_state(|state| state.socket(id).map(drop).ok_or(ErrorKind::Gone))
 }
 
-/// Tells the worker which rooms its sockets really have, after a change has failed. Returns
-/// the leaves that this undoes, as the end of a warning.
-fn restore_rooms(link: &mut Link, change: &RoomChange) -> String {
+/// Tells the worker which of their rooms its sockets really have, after a join has failed. This adds
+/// no room, because a leave may still wait for the quorum.
+fn undo_join(link: &mut Link, change: &RoomChange) {
     let adapter = &change.namespace.adapter;
     let state = adapter.view();
     let selected = change.selected.iter().flat_map(|it| state.selected(adapter.name(), it));
-    let mut ids: BTreeSet<_> = selected.map(|socket| socket.id()).collect();
+    let ids: BTreeSet<_> = selected.map(|socket| socket.id()).collect();
     let numbers: Vec<_> = if let ActionTarget::Socket(number) = change.target {
         vec![number]
     } else {
@@ -119,22 +112,12 @@ fn restore_rooms(link: &mut Link, change: &RoomChange) -> String {
         let Some(row) = link.sockets.get(number).and_then(|it| state.socket(it.id)) else {
             continue;
         };
-        ids.insert(row.id());
         // This node's router has reported the pending calls already, and is silent at their
         // commit. Other routers report the commit.
-        let rooms = KnownRooms::new(adapter.rooms_as_called(row.id()));
-        link.sockets.reset_rooms(number, |known| *known = rooms);
+        let mut rooms = adapter.rooms_as_called(row.id());
+        link.sockets.reset_rooms(number, |known| {
+            rooms.retain(|room| known.contains(room));
+            *known = KnownRooms::new(rooms);
+        });
     }
-    let leaves = ids.iter().flat_map(|id| change.left.iter().map(move |room| (*id, room)));
-    let mut undone = leaves.filter(|(id, room)| adapter.is_in_room_as_called(*id, room));
-    let mut details = String::new();
-    for (socket, room) in undone.by_ref().take(MAX_NAMED_LEAVES) {
-        let room = name_for_worker(room);
-        warn!(target: LOG_TARGET, worker = link.hello.name, %socket, room, "a leave has failed; the socket stays in the room");
-        details += &format!("; socket {socket} stays in room {room:?}");
-    }
-    if let more @ 1.. = undone.count() {
-        details += &format!("; {more} more leaves are undone");
-    }
-    details
 }

@@ -14,6 +14,7 @@ pub(super) mod code {
     pub(in super::super) const DATA_TOO_LARGE: &str = "DataTooLarge";
     pub(in super::super) const TOO_MANY_REQUESTS: &str = "TooManyAsks";
     pub(in super::super) const ACKS_GIVEN_UP: &str = "AcksGivenUp";
+    pub(in super::super) const CALLS_LOST: &str = "CallsLost";
     pub(in super::super) const WORKER_BUSY: &str = "WorkerBusy";
     pub(in super::super) const FILTER_TYPE: &str = "FilterType";
 }
@@ -56,9 +57,18 @@ impl Link {
         }
     }
 
-    pub(super) fn warn_of_action(&mut self, refused: Refused, error: ErrorKind, details: &str) {
-        let problem = format!("an emit, join, leave or disconnect has failed: {error}{details}");
+    pub(super) fn warn_of_action(&mut self, refused: Refused, error: ErrorKind) {
+        let problem = format!("an emit, join, leave or disconnect has failed: {error}");
         self.warn(refused, error.as_str(), &problem);
+    }
+
+    /// For a leave or a disconnect, which stays in the queue when the agent stops waiting.
+    pub(super) fn warn_of_removal(&mut self, refused: Refused, error: ErrorKind) {
+        if matches!(error, ErrorKind::NoQuorum | ErrorKind::Timeout) {
+            self.warn(refused, error.as_str(), "a leave or disconnect waits for the quorum");
+        } else {
+            self.warn_of_action(refused, error);
+        }
     }
 
     pub(super) fn warn_of_session(&mut self, socket: SocketNumber, error: ErrorKind) {

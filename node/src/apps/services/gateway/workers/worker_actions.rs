@@ -34,6 +34,8 @@ pub(super) struct Actions {
     volatile: VolatileOrder,
     /// When the worker was last told of a filter with the wrong type.
     last_hint: Option<Instant>,
+    /// Whether the worker was told of repeated calls that had no effect.
+    pub(super) has_skipped_calls: bool,
 }
 
 impl Actions {
@@ -213,7 +215,7 @@ impl Actions {
         }
     }
 
-    fn act(
+    pub(super) fn act(
         &mut self,
         link: &mut Link,
         channels: &mut Channels,
@@ -222,7 +224,7 @@ impl Actions {
         action: SocketAction,
         target: ActionTarget,
     ) {
-        let key = CallKey::of_agent(link.id);
+        let key = CallKey::of_process(link.process);
         match action {
             SocketAction::Emit { event, mut flags, request, timeout, .. } => {
                 let may_log_volatile = may_log_volatile(&namespace.adapter, flags);
@@ -249,6 +251,18 @@ impl Actions {
                     event.json.len() + event.attachments.iter().map(Bytes::len).sum::<usize>()
                 });
                 if namespace.adapter.is_direct(flags) {
+                    let rooms = &operator.target().rooms;
+                    if target == ActionTarget::Selection
+                        && link.pending.removals.affect(namespace.adapter.name(), rooms)
+                    {
+                        let refused = Agreed::refused(ErrorKind::NoQuorum);
+                        if flags.volatile {
+                            link.pending.push_action(refused, PendingStep::Volatile, None);
+                        } else {
+                            channels.track_action(link, refused, PendingStep::Action, None);
+                        }
+                        return link.outgoing.end_request(request, false);
+                    }
                     channels.flush_replies(link);
                 } else {
                     channels.flush_replies_to_log(link);
@@ -302,7 +316,9 @@ impl Actions {
                 channels.flush_replies_to_log(link);
                 let step = match target {
                     ActionTarget::Socket(number) => PendingStep::Disconnect(number, close),
-                    ActionTarget::Selection => PendingStep::Action,
+                    ActionTarget::Selection => {
+                        PendingStep::DisconnectAll(namespace.adapter.name().clone())
+                    }
                 };
                 let adapter = &namespace.adapter;
                 let is_large =
@@ -322,7 +338,7 @@ impl Actions {
     }
 }
 
-fn set_session(
+pub(super) fn set_session(
     link: &mut Link,
     channels: &mut Channels,
     namespace: &Namespace,

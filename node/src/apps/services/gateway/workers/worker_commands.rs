@@ -8,12 +8,14 @@ use super::cores::link_phase::LinkStep;
 use super::pending_changes::{PendingStep, StepOutcome};
 use super::room_changes::{confirm_earlier_changes, finish_barrier, finish_rooms};
 use super::warnings::{Refused, code};
+use super::worker_stream::StreamEnd;
 #[cfg(feature = "planted-bugs")]
 use crate::apps::services::gateway::planted::GatewayBug;
 use crate::apps::services::gateway::protocol::{
     SocketAction, SocketNumber, UNWANTED_ACK, WorkerCommand, WorkerFrame, WorkerReply, slot_of,
 };
 use crate::metrics::{CLIENT_LIMITS, DROPS_VOLATILE};
+use crate::raft::ProposalQueue;
 use crate::server::ErrorKind;
 
 /// How much of an invalid frame a warning quotes.
@@ -33,8 +35,7 @@ impl WorkerAgent {
             while self.has_ready_frame()
                 && let Some(frame) = self.incoming.frames.pop_front()
             {
-                self.data.handle_frame(&mut self.link, &frame);
-                self.run_frame(frame);
+                self.run_call(frame);
             }
             self.data.finish_entry(&self.link, &self.incoming.frames);
             self.flush_message();
@@ -46,9 +47,11 @@ impl WorkerAgent {
     fn has_ready_frame(&self) -> bool {
         let Self { link, channels, incoming, moves, requests, .. } = self;
         incoming.frames.front().is_some_and(|frame| match &frame.command {
-            _ if incoming.is_held(link) => false,
+            _ if incoming.is_held(link) || link.end.is_some() => false,
             Some(WorkerCommand::Moved(Some(target))) => {
-                self.open_steps() == 0 && !moves.must_delay_move(channels, requests, *target)
+                self.open_steps() == 0
+                    && !link.has_uncommitted_calls()
+                    && !moves.must_delay_move(channels, requests, *target)
             }
             Some(command) => !incoming.must_wait(link, command, channels.routers.own_slot()),
             None => true,
@@ -67,9 +70,41 @@ impl WorkerAgent {
         }
     }
 
+    /// Gives the frame's change its number. A removal never fails: it waits for the quorum, or
+    /// ends the link, so that the worker repeats it.
+    fn run_call(&mut self, frame: WorkerFrame) {
+        let is_removal = frame.command.as_ref().is_some_and(WorkerCommand::is_removal);
+        let (number, bytes) = (frame.call, frame.text.len());
+        if number == 0 && !is_removal {
+            return self.run_frame(frame);
+        }
+        let bytes = bytes + frame.attachments().iter().map(|it| it.len()).sum::<usize>();
+        let admission = ProposalQueue::as_call(number, is_removal, || self.run_frame(frame));
+        let Self { link, channels, .. } = self;
+        match admission {
+            Some(Err(ErrorKind::QueueFull | ErrorKind::Draining)) if is_removal => {
+                link.end = Some(StreamEnd::RemovalRefused);
+                return;
+            }
+            Some(Ok(())) if is_removal && !link.outage.waits_for_quorum() => {
+                link.pending.give_up_last();
+                channels.fail_message(link);
+            }
+            _ => {}
+        }
+        if number != 0 {
+            link.calls.note_run(number, bytes, admission == Some(Ok(())));
+        }
+    }
+
     fn run_frame(&mut self, frame: WorkerFrame) {
+        self.data.handle_frame(&mut self.link, &frame);
         let Self { link, channels, requests, listing, actions, server_events, load, .. } = self;
+        let is_repeated = |call| link.hello.calls.as_ref().is_some_and(|it| call <= it.sent);
         match frame.command {
+            Some(command) if frame.call != 0 && is_repeated(frame.call) => {
+                actions.repeat_call(link, channels, frame.call, command)
+            }
             Some(WorkerCommand::Reply(_, WorkerReply::Ack(_, UNWANTED_ACK))) => {}
             Some(WorkerCommand::Reply(socket, WorkerReply::Ack(answer, ack)))
                 if slot_of(socket) == channels.routers.own_slot() =>
@@ -131,7 +166,10 @@ impl WorkerAgent {
             Some(WorkerCommand::Moved(target)) if target.is_none() || link.phase.stays() => {
                 self.handle_moved(target)
             }
-            Some(WorkerCommand::Moved(_) | WorkerCommand::OfAgent(_)) | None => {
+            Some(
+                WorkerCommand::Moved(_) | WorkerCommand::OfAgent(_) | WorkerCommand::Earlier(..),
+            )
+            | None => {
                 let start: String = frame.text.chars().take(QUOTED_CHARS).collect();
                 let problem = format!("unknown or invalid frame: {start}");
                 link.warn(Refused::Frame, code::INVALID_FRAME, &problem);
@@ -142,13 +180,21 @@ impl WorkerAgent {
     /// Runs a step after all earlier changes are committed or have failed.
     pub(super) fn finish_step(&mut self, step: PendingStep, outcome: StepOutcome) {
         let Self { link, channels, requests, actions, server_events, .. } = self;
+        let is_reply = || matches!(step, PendingStep::Replies { .. } | PendingStep::Ack { .. });
         let result = match outcome {
             StepOutcome::Done => Ok(()),
             StepOutcome::Failed(error) => Err(error),
+            StepOutcome::Lost { is_certain: true } if link.is_replaced() => {
+                link.end = Some(StreamEnd::Replaced);
+                // A reply goes directly, unless it follows a skipped action.
+                if !is_reply() && link.outage.lost_action().is_none() {
+                    channels.routers.iter_mut().for_each(|channel| channel.discard_unsent());
+                    link.outage.handle_skip();
+                }
+                Err(ErrorKind::NoQuorum)
+            }
             StepOutcome::Lost { is_certain } => {
-                let is_reply =
-                    matches!(step, PendingStep::Replies { .. } | PendingStep::Ack { .. });
-                return link.outage.handle_loss((!is_reply).then_some(is_certain));
+                return link.outage.handle_loss((!is_reply()).then_some(is_certain));
             }
         };
         match (step, result) {
@@ -164,7 +210,10 @@ impl WorkerAgent {
                 link.gateway.route(|router, _| router.handle_failure(link.worker))
             }
             (
-                PendingStep::Action | PendingStep::Disconnect(..) | PendingStep::Session(_),
+                PendingStep::Action
+                | PendingStep::Disconnect(..)
+                | PendingStep::DisconnectAll(_)
+                | PendingStep::Session(_),
                 Ok(()) | Err(ErrorKind::Gone),
             )
             | (PendingStep::Ack { .. } | PendingStep::Volatile, Ok(()))
@@ -176,8 +225,9 @@ impl WorkerAgent {
                 }
                 link.warn_of_session(socket, error)
             }
-            (step @ (PendingStep::Action | PendingStep::Disconnect(..)), Err(error)) => {
-                link.warn_of_action(Refused::Frame, error, "");
+            (PendingStep::Action, Err(error)) => link.warn_of_action(Refused::Frame, error),
+            (step @ (PendingStep::DisconnectAll(_) | PendingStep::Disconnect(..)), Err(error)) => {
+                link.warn_of_removal(Refused::Frame, error);
                 if let PendingStep::Disconnect(socket, close) = step {
                     disconnect_at_router(link, channels, socket, close);
                 }

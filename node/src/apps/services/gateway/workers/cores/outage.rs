@@ -7,7 +7,8 @@
 //! - If the node is declared dead, the agent ends the worker's stream. The routers give the events
 //!   without `done` to the next worker.
 //! - If the node has no lease for longer than that would take, no quorum is left. Actions then
-//!   fail, and their events get no ack. Events without actions go on.
+//!   fail, and their events get no ack. Events without actions go on. A leave or a disconnect still
+//!   waits for the quorum, but no reply waits for it.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ pub(crate) struct Outage {
     tick_due_by: Option<Instant>,
     /// The incarnation has ended.
     has_node_ended: bool,
-    /// Set once an action is lost with the incarnation: whether it was certainly not committed.
+    /// Set once an action is lost with the incarnation or the link: whether it was certainly not
+    /// committed.
     lost_action: Option<bool>,
     /// An action of the worker's present message has failed.
     has_message_failed: bool,
@@ -86,6 +88,11 @@ impl Outage {
     pub(crate) fn handle_loss(&mut self, lost_action: Option<bool>) {
         self.has_node_ended = true;
         self.lost_action = self.lost_action.max(lost_action);
+    }
+
+    /// The state has skipped an action, because the worker has another link.
+    pub(crate) fn handle_skip(&mut self) {
+        self.lost_action = Some(true);
     }
 
     pub(crate) fn lost_action(&self) -> Option<bool> {

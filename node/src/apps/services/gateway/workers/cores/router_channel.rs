@@ -10,7 +10,7 @@
 //! Replies in the log have two results:
 //!
 //! - An ack reaches its client exactly between the emits before and after it.
-//! - If this node dies, the other node has the `done` of an event if and only if the cluster has
+//! - If this node dies or the link is replaced, the other node has the `done` of an event if and only if the cluster has
 //!   its changes. So the next worker gets exactly the events whose changes were not committed.
 
 use std::collections::BTreeSet;
@@ -44,6 +44,8 @@ pub(crate) struct RouterChannel {
     liveness: Liveness,
     /// Whether the router has answered the offer.
     is_open: bool,
+    /// See [`discard_unsent`](Self::discard_unsent).
+    is_shut: bool,
     /// If the router holds the worker after a move: the ticks that are left for its answer.
     resume_ticks: Option<u32>,
     /// The router's connections that the worker serves.
@@ -81,6 +83,7 @@ impl RouterChannel {
             node,
             liveness: Liveness::of_router(incarnation),
             is_open: false,
+            is_shut: false,
             resume_ticks: None,
             connections: BTreeSet::new(),
             frames: InOrder::new(),
@@ -220,7 +223,7 @@ impl RouterChannel {
     /// Makes a notice of the replies, if the router needs one.
     pub(crate) fn flush(&mut self, awaits_action: bool) -> Option<Route> {
         let is_idle = self.replies.count == 0 && !self.needs_confirmation() && !self.has_failed;
-        if is_idle || !self.is_open {
+        if is_idle || !self.is_open || self.is_shut {
             return None;
         }
         let is_direct = matches!(self.namespace, Some((_, true)));
@@ -279,6 +282,15 @@ impl RouterChannel {
         }
     }
 
+    /// The state has skipped an action, so the router must get no later reply. From now on, only
+    /// the last notice is made.
+    pub(crate) fn discard_unsent(&mut self) {
+        self.notices.truncate(self.sendable);
+        self.logged = self.logged.min(self.notices.next_number());
+        self.replies = Frames::default();
+        self.is_shut = true;
+    }
+
     /// Allows a notice to be repeated directly. All earlier changes must be committed or have
     /// failed.
     pub(crate) fn mark_sendable(&mut self, number: u64) {
@@ -313,6 +325,18 @@ mod tests {
         assert_eq!(with_ack(false).flush(false), Some(Route::Stream(0)));
         assert_eq!(with_ack(true).flush(true), Some(Route::StreamAfterChanges(0)));
         assert_eq!(with_ack(false).flush(true), Some(Route::Log));
+    }
+
+    #[test]
+    fn last_notice_takes_the_number_of_the_first_discarded_one() {
+        let mut channel = with_ack(false);
+        assert_eq!(channel.flush_to_log(), 0..1);
+        channel.discard_unsent();
+        channel.replies().push("broken", format_args!(""));
+        assert_eq!(channel.flush(false), None);
+        assert_eq!(channel.seal(true), 0);
+        let (_, (_, last)) = channel.unconfirmed(0..1).next().unwrap();
+        assert_eq!(last.text, r#"[0,["broken"]]"#);
     }
 
     #[test]

@@ -148,6 +148,12 @@ impl Router {
                 self.actions.push(Action::Close(socket.connection(), ServerCause::WorkerLost));
             }
         }
+        // The worker may live, and repeat the calls of these events. So they must not run again.
+        if let Some(worker) = self.workers.get_mut(id).filter(|it| !it.loss.has_poison) {
+            let is_kept =
+                |it| self.table.socket(it).is_some_and(|it| it.last_events == LastEvents::Kept);
+            DROPS_EVENT_WORKER.add(worker.queue.retain_sent_events(is_kept) as u64);
+        }
     }
 
     /// Called before the events of a socket go to another worker, or to the recovered socket.
