@@ -142,19 +142,21 @@ test("a new link gets the unsettled calls with their sockets' names, and then th
   await sync(link);
   socket.emit("never flushed", "$&");
   breakLink();
-  io.emit("backlog");
+  io.emit("after the end");
   socket.leave("deck");
+  io.emit("backlog");
   const next = await relink({ settled: 2 });
   await sync(next);
-  assert.deepEqual(next.hello.calls, { process: link.hello.calls.process, link: 2, sent: 4 });
+  assert.deepEqual(next.hello.calls, { process: link.hello.calls.process, link: 2, sent: 6 });
   assert.deepEqual(next.calls, [
     [3, ["emit", "/", [], [], ["sent"], 0, 0, 0, 0]],
     [4, ["send", ["/", "s1", "7.1"], ["never flushed", "$&"], 0, 0, 0, 0]],
-    [5, ["emit", "/", [], [], ["backlog"], 0, 0, 0, 0]],
+    [5, ["emit", "/", [], [], ["after the end"], 0, 0, 0, 0]],
     [6, ["leave", ["/", "s1", "7.1"], ["deck"]]],
+    [7, ["emit", "/", [], [], ["backlog"], 0, 0, 0, 0]],
   ]);
   next.ws.terminate();
-  assert.deepEqual(await numbered(await relink({ settled: 4 })), ["5 backlog", "6 leave"]);
+  assert.deepEqual(await numbered(await relink({ settled: 5 })), ["6 leave", "7 backlog"]);
 });
 
 test("a move resends nothing, but a handover and a new start do, without a warning", async (t) => {
@@ -181,7 +183,7 @@ test("a cluster that no longer counts gets no old call, and the worker warns", a
   io.emit("backlog");
   const next = await relink({ settled: undefined });
   assert.deepEqual([(await sync(next)).map(nameOf), next.calls], [["backlog"], []]);
-  assert.match(warnings(), /1 emits or changes of the lost link may be lost/);
+  assert.match(warnings(), /2 emits or changes of the lost link may be lost/);
 });
 
 test("the limit applies only without a link, and leaves a reserve for removals", async (t) => {

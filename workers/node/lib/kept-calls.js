@@ -88,4 +88,4 @@ class KeptCalls {
   }
 }
 
-module.exports = { KeptCalls, Kind, frameForNextLink };
+module.exports = { KeptCalls, Kind };

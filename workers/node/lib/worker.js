@@ -11,7 +11,7 @@ const { Engine } = require("./engine");
 const { Fetches } = require("./fetches");
 const { noteEarlyRequest } = require("./idle-process");
 const { JobCalls } = require("./job-calls");
-const { KeptCalls, Kind, frameForNextLink } = require("./kept-calls");
+const { KeptCalls, Kind } = require("./kept-calls");
 const { frameBytes } = require("./link");
 const { KEY_FIX, URL_FIX, WORKERS_PATH, role } = require("./options");
 const { NO_ATTACHMENTS } = require("./payload");
@@ -133,7 +133,7 @@ class Worker {
   #givenUrls = new WeakMap();
   /** @type {Promise<void> | undefined} the same for all callers of `start`, so that one of them can handle it */
   #refusal;
-  /** @type {{ frame: string, attachments: readonly Buffer[], kind: number, socket?: SocketName }[]} what no link has had */
+  /** @type {{ frame: string, attachments: readonly Buffer[], kind: number }[]} the calls that no link has had */
   #backlog = [];
   #backlogBytes = 0;
   /** @type {number | undefined} the bytes of the removals beyond the limit; nothing until a call has met the limit */
@@ -393,11 +393,8 @@ class Worker {
     if (!link || this.#backlog.length === 0 || this.standbyEmits.mustWait) return;
     this.#backlogBytes = 0;
     const { isMuted } = this.standbyEmits;
-    for (const { frame, attachments, kind, socket } of this.#backlog.splice(0)) {
-      if (isMuted && !frame.startsWith('["server_emit"')) continue;
-      if (socket && !this.keptCalls.isCounted) continue;
-      this.#send(link, frameForNextLink(frame, socket), attachments, kind);
-    }
+    for (const { frame, attachments, kind } of this.#backlog.splice(0))
+      if (!isMuted || frame.startsWith('["server_emit"')) this.#send(link, frame, attachments, kind);
   }
 
   /** Resolves to the address at which the linked node serves clients, if there is a link soon. */
@@ -445,8 +442,24 @@ class Worker {
    */
   writeForSocket(handle, frame, attachments, kind) {
     if (handle.link.isOpen) return this.#send(handle.link, frame, attachments, this.#kindNow(kind), handle);
-    // The socket ends in a moment. Its call must stay behind the broadcasts since the end of the link.
-    return this.keptCalls.isCounted && !this.isStopped && this.#store(frame, attachments, kind, handle);
+    // The socket ends in a moment. Only a kept call can name it on the next link.
+    const bytes = frameBytes(frame, attachments);
+    if (!this.keptCalls.isCounted || this.isStopped || !this.#makeRoomWithoutLink(kind, bytes)) return false;
+    if (!this.standbyEmits.mustWait) this.#keepBacklog();
+    this.keptCalls.add(frame, attachments, bytes, handle);
+    return true;
+  }
+
+  /** Numbers the broadcasts since the end of the link, so that the next kept call does not overtake them. */
+  #keepBacklog() {
+    for (const call of this.#backlog.splice(0)) {
+      if (call.kind === Kind.TRANSIENT) this.#backlog.push(call);
+      else {
+        const bytes = frameBytes(call.frame, call.attachments);
+        this.#backlogBytes -= bytes;
+        this.keptCalls.add(call.frame, call.attachments, bytes);
+      }
+    }
   }
 
   /** @param {number} kind of a call that the application makes now */
@@ -472,29 +485,32 @@ class Worker {
    */
   #takeBack(frame, attachments, kind) {
     if (this.link) return void this.write(frame, attachments, kind);
-    if (this.#makeRoomInBacklog(kind, frameBytes(frame, attachments)))
-      this.#backlog.splice(this.#returnedCalls++, 0, { frame, attachments, kind });
+    this.#addToBacklog(this.#returnedCalls++, frame, attachments, kind);
   }
 
-  /** @type {(frame: string, attachments: readonly Buffer[], kind: number, socket?: SocketName) => boolean} */
-  #store(frame, attachments, kind, socket) {
+  /** @type {(frame: string, attachments: readonly Buffer[], kind: number) => boolean} */
+  #store(frame, attachments, kind) {
     // Only another `start` would send the frame.
     if (this.isStopped && !this.link) this.warnOfLostCall();
     else this.jobCalls.noteWaiting();
-    if (!this.#makeRoomInBacklog(kind, frameBytes(frame, attachments))) return false;
-    this.#backlog.push({ frame, attachments, kind, socket });
+    return this.#addToBacklog(this.#backlog.length, frame, attachments, kind);
+  }
+
+  /** @type {(index: number, frame: string, attachments: readonly Buffer[], kind: number) => boolean} */
+  #addToBacklog(index, frame, attachments, kind) {
+    const bytes = frameBytes(frame, attachments);
+    if (!this.#makeRoomWithoutLink(kind, bytes)) return false;
+    this.#backlog.splice(index, 0, { frame, attachments, kind });
+    this.#backlogBytes += bytes;
     return true;
   }
 
   /** @type {(kind: number, bytes: number) => boolean} */
-  #makeRoomInBacklog(kind, bytes) {
-    const hasRoom = this.#makeRoom(kind, bytes, FULL);
-    if (hasRoom) this.#backlogBytes += bytes;
-    else {
-      this.backlogReports.dropped += 1;
-      this.jobCalls.noteDropped();
-    }
-    return hasRoom;
+  #makeRoomWithoutLink(kind, bytes) {
+    if (this.#makeRoom(kind, bytes, FULL)) return true;
+    this.backlogReports.dropped += 1;
+    this.jobCalls.noteDropped();
+    return false;
   }
 
   /**
