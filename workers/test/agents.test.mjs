@@ -152,22 +152,16 @@ describe("an agent", { concurrency: 3 }, () => {
     worker.send(emit("after direct"), ["join", client.number, ["new"]], ["leave", client.number, ["early"]]);
     worker.send(emit("after leave"), emit("$flotilla:probe"));
     assert.equal(await heard(), "$flotilla:probe");
-    for (let count = 0; count < 2; count++) assert.doesNotMatch((await worker.take("warning"))[1], /stays/);
-    await worker.take("rooms");
-    for (const [room, frame] of Object.entries({
-      late: ["leave", client.number, ["late"]],
-      closed: ["sockets_leave", "/", ["closed"], [], ["closed"]],
-    })) {
-      worker.send(frame);
-      assert.ok((await worker.take("warning"))[1].endsWith(`socket ${client.id} stays in room "${room}"`));
-      assert.deepEqual((await worker.take("rooms"))[2], ["closed", "late", "new"]);
-    }
+    await worker.take("fenced");
+    worker.send(["leave", client.number, ["late"]], ["sockets_leave", "/", ["closed"], [], ["closed"]]);
+    const waits = ([kind, message, code]) => kind === "warning" && code === "NoQuorum" && /waits? for/.test(message);
+    await until("a removal that waits", () => worker.frames.some(waits));
     for (const other of others) other.child.kill("SIGCONT");
     assert.deepEqual([await heard(), await heard()], ["after direct", "after leave"]);
     await rarely("the same rooms in the cluster", async () => {
       worker.send(["fetch", "/", [], [], newAsk()]);
-      return (await worker.take("sockets"))[2][0]?.rooms.slice(1).sort().join() === "closed,late,new";
+      return (await worker.take("sockets"))[2][0]?.rooms.slice(1).sort().join() === "new";
     });
-    assert.equal(roomsAfter(worker.frames, client, ["closed", "late", "new"]), "closed,late,new");
+    await until("the same rooms in the worker", () => roomsAfter(worker.frames, client, ["new"]) === "new");
   });
 });
