@@ -151,7 +151,8 @@ test("beside a Node.js worker", async (t) => {
 
 test("beside a worker that speaks the protocol itself", async (t) => {
   await untilWorkers(nodes, 0);
-  const worker = await rawWorker(t, cluster, nodes[0]);
+  const calls = { process: randomUUID(), link: 1, sent: 0 };
+  const worker = await rawWorker(t, cluster, nodes[0], { calls });
   const clients = await connectClients(t);
   const joinAll = (room) => ["sockets_join", "/", [], [fullRoom], [room]];
 
@@ -173,10 +174,11 @@ test("beside a worker that speaks the protocol itself", async (t) => {
   });
 
   await t.test("an emit does not overtake a call from the worker's previous link", async (t) => {
-    worker.send(["sockets_join", "/", [], [], ["hold"]]);
+    worker.send(1, ["sockets_join", "/", [], [], ["hold"]]);
     await until("the first slice", async () => (await sizeOf(nodes[1], "hold")) > 0);
-    const relinked = await rawWorker(t, cluster, nodes[1], { replaces: worker.welcome.link });
-    relinked.send(["emit", "/", ["hold"], [], ["note", "joined"], 0, 0, 0, 0]);
+    const relinked = await rawWorker(t, cluster, nodes[1], { calls: { ...calls, link: 2, sent: 1 } });
+    assert.equal(relinked.welcome.settled, 1);
+    relinked.send(2, ["emit", "/", ["hold"], [], ["note", "joined"], 0, 0, 0, 0]);
     await until("the emit", () => clients.every(({ heard }) => heard.includes("joined")));
   });
 });
