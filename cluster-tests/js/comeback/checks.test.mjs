@@ -8,6 +8,7 @@ import { read } from "./history.mjs";
 import { KNOWN } from "./known.mjs";
 import { LIST_RULES } from "./list-checks.mjs";
 import { MONITORING_RULES } from "./monitoring-checks.mjs";
+import { MAX_AGE } from "./setups.mjs";
 
 const RULES = { ...ALWAYS, ...AFTER_CALM, ...MONITORING_RULES };
 const SETUP = { handlers: "webhook", nodes: 1, workers: 1, handover: "seamless", placement: "single", presence: "1s", tokens: "renewed" };
@@ -41,6 +42,8 @@ const NO_COUNTS = { events: 0, failures: 0, acks: 0, awaited: 0, lostWorkers: 0 
 const reading = (counts, traces = {}, process = "n1-1") => event("reading", { counts: { [process]: { ...NO_COUNTS, ...counts } }, traces });
 const nextStep = (isLast) => event("step", { isLast });
 const stop = (part, cause) => event("trouble", { part, cause });
+const cut = (name) => event("trouble", { part: "node", name });
+const wait = Array(MAX_AGE).fill(event("probe"));
 const trace = (reasons, isListed = false) => ({ ann: { reasons, isListed } });
 const ANN = ["user:ann ann"];
 
@@ -79,6 +82,10 @@ const CASES = {
   ticked: {
     "a tick comes after a later one of its process": (bad) => [ticks([1, 3]), ticks([2], bad ? "w1" : "w2")],
     "a tick comes again after a recovery": (bad) => [ticks([1]), reconnect(bad ? "ann" : "new"), ticks([1])],
+  },
+  missedTick: {
+    "a member misses a tick": (bad) => [order("join", "busy"), wait, ticks(bad ? [1, 3] : [1, 2])],
+    "a fault of one node costs a tick": (bad) => [order("join", "busy"), wait, ticks([1]), cut("n1>n2,n3>n1"), cut(bad ? "n1" : "n2"), ticks([3])],
   },
   forgotten: {
     "a recovery loses the data of a join": (bad) => [ask("join", { room: "doc" }, { count: 1, changesRooms: bad }), reconnect("ann"), ask("echo", {}, { count: 1 })],
@@ -219,7 +226,7 @@ const eventsOf = (history) => [event("step", { isLast: true }), open("ann"), his
 for (const [rule, find] of Object.entries(RULES)) {
   for (const [name, history] of Object.entries(CASES[rule])) {
     test(`${rule}: the checker notices that ${name}`, () => {
-      const setup = ["stalled", "forgotten", "falseFailure"].includes(rule) || rule in LIST_RULES ? { ...SETUP, handlers: "node", handover: "reconnect" } : SETUP;
+      const setup = ["stalled", "forgotten", "falseFailure"].includes(rule) || rule in LIST_RULES ? { ...SETUP, handlers: "node", handover: "reconnect" } : { ...SETUP, ...(rule === "missedTick" && { placement: false }) };
       const findings = (bad) => check({ [rule]: find }, read(eventsOf(history(bad))), setup).map(({ text }) => text);
       assert.deepEqual(findings(false), []);
       assert.notDeepEqual(findings(true), []);

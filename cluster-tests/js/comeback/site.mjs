@@ -104,7 +104,7 @@ export class Site extends Deployment {
     for (const stream of [child.stdout, child.stderr]) {
       createInterface(stream).on("line", (line) => {
         if (part === "node" && TROUBLE.test(line))
-          this.history.add("trouble", { part, name, cause: TROUBLE.exec(line)[0] });
+          this.history.add("trouble", { part, name, cause: TROUBLE.exec(line)[0], isLogged: true });
         // Workers have no link while the nodes start.
         if (this.entrances.length > 0) this.#noteException(name, line);
       });

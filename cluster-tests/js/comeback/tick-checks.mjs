@@ -1,8 +1,20 @@
 // The rule for the numbered ticks that a timer of each worker broadcasts. No I/O and no clock.
 
+import { roomsOf, troublesAround } from "./history.mjs";
+import { MAX_AGE } from "./setups.mjs";
+
+/**
+ * Whether one node is part of all injected faults of nodes. A fault names a process, as in "n1-2", or links, as in "n1>n2,n2>n1".
+ * @param {import("./history.mjs").Event[]} troubles
+ */
+function keepsQuorum(troubles) {
+  const faults = troubles.filter(({ part, isLogged }) => part === "node" && !isLogged).flatMap(({ name }) => name.split(",").map((/** @type {string} */ link) => link.match(/n\d+/g)));
+  return faults.length === 0 || faults[0].some((/** @type {string} */ node) => faults.every((nodes) => nodes.includes(node)));
+}
+
 /** @type {import("./checks.mjs").Rules} */
 export const TICK_RULES = {
-  /** A socket gets the ticks of one process once and in their order, across all links and recoveries. A fault may lose some. */
+  /** A socket gets the ticks of one process once and in their order, across all links and recoveries. */
   *ticked({ tabs }) {
     for (const { tab, ticks } of tabs.flatMap(({ sockets }) => sockets)) {
       const seen = new Set();
@@ -15,6 +27,24 @@ export const TICK_RULES = {
         else if (number < before) yield [tab.name, `got ${name} after tick ${before}`];
         seen.add(name);
         highest.set(process, Math.max(number, before));
+      }
+    }
+  },
+
+  /** While the cluster has a quorum, a socket misses no tick. The last release loses some, and so does a worker that loses its placement keys. */
+  *missedTick(story, { placement, releasedNodes, releasedWorkers }) {
+    if (placement || releasedNodes || releasedWorkers) return;
+    for (const socket of story.tabs.flatMap(({ sockets }) => sockets)) {
+      const decider = roomsOf(story, socket);
+      const previous = new Map();
+      for (const tick of socket.ticks.filter(({ at }) => at > socket.settled)) {
+        const before = previous.get(tick.process);
+        previous.set(tick.process, tick);
+        if (!(tick.number > before?.number + 1)) continue;
+        // A recovery delivers a tick this long after its emit.
+        const from = Math.max(before.at - MAX_AGE, socket.settled + 0.001);
+        if (decider("busy", from, tick.at)?.isIn && keepsQuorum(troublesAround(story, before.at, tick.at)))
+          yield [socket.tab.name, `lacks the ticks of ${tick.process} between ${before.number} and ${tick.number}`, { socket }];
       }
     }
   },

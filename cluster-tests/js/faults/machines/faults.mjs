@@ -17,6 +17,13 @@ async function reboot(host) {
   await Promise.all([host.startNode(), host.startApp()]);
 }
 
+async function crashProcess(host) {
+  const isRedis = host === host.site.redis;
+  await host.programs[isRedis ? "redis" : "node"].stop("SIGKILL");
+  await delay(1000);
+  await (isRedis ? host.startRedis() : host.startNode());
+}
+
 const pause = (ms) => (host) => (host.signal("SIGSTOP"), delay(ms).then(() => host.signal("SIGCONT")));
 const cut = (ms) => (host) => (host.cut(), delay(ms).then(host.repair));
 
@@ -41,6 +48,7 @@ export const FAULTS = {
   death: { systems: ALL, inject: die },
   reboot: { systems: ALL, inject: reboot },
   "death-of-leader-or-redis": { systems: BOTH, victim: "centre", inject: die },
+  "crash-of-leader-or-redis": { systems: BOTH, victim: "centre", inject: crashProcess },
   "death-after-app-deploy": { systems: BOTH, victim: "each", prepare: (site) => deploy(site, true), inject: die },
   "death-after-full-deploy": { systems: ["flotilla"], victim: "each", prepare: deploy, inject: die },
   "death-with-own-balancers": { systems: BOTH, balancer: "own", inject: die },

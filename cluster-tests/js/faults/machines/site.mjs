@@ -76,6 +76,8 @@ class Host {
     await site.until("a ready node", async () => (await this.status()).ready);
   }
 
+  startRedis = () => this.start("redis", ["redis-server", "--protected-mode", "no"], this.disk.env);
+
   async startApp() {
     const { site } = this;
     const worker = {
@@ -116,7 +118,7 @@ export class Site extends Deployment {
     run("ip link add switch up address 02:00:00:00:00:01 type bridge");
     run("ip address add 10.0.0.254/24 dev switch");
     for (const host of this.hosts) await host.plugIn();
-    this.redis?.start("redis", ["redis-server", "--protected-mode", "no"], this.redis.disk.env);
+    this.redis?.startRedis();
     await Promise.all(this.hosts.map((host) => host.startNode()));
     await Promise.all(this.hosts.map((host) => host.startApp()));
     const config = this.write("haproxy.cfg", this.#balancerConfig(balancer));
