@@ -219,8 +219,10 @@ async fn the_death_of_an_owner_ends_its_connections_on_every_node_at_once() {
 }
 
 #[tokio::test]
-async fn an_owner_that_does_not_answer_is_given_up_before_a_long_lease_ends() {
-    let mut cluster = patient().await;
+async fn without_the_grace_a_silent_owner_is_given_up_before_a_long_lease_ends() {
+    let builder =
+        Cluster::builder(3).setting(&["cluster", "lease"], format!("{}s", LEASE.as_secs()));
+    let mut cluster = builder.setting(&["cluster", "stall_grace"], "0s").start().await;
     cluster.wait_peers().await;
     let waiting = Connection::open(&cluster, "n1").await;
     let polling = Connection::open(&cluster, "n1").await;

@@ -261,6 +261,8 @@ async fn stopped_cluster_of_an_old_level_rises_before_it_serves_and_keeps_its_da
     expect_level(&cluster, old_level).await;
     let client = cluster.client("n1", "/").await;
     client.confirm("login", &[json!("early login")]).await.unwrap();
+    // A stop would end the session with its socket.
+    cluster.kill("n1");
     assert!(cluster.stop().await.is_empty(), "{}", cluster.logs());
 
     cluster.set_setting(&["cluster", "max_feature_level"], FeatureLevel::LATEST.number());

@@ -68,7 +68,8 @@ impl MessagesController {
         namespace: NamespaceHandle,
         message: String,
     ) -> Result<usize, Error> {
-        let message: Message = serde_json::from_str(&message)?;
+        let message: Message =
+            serde_json::from_str(&message).map_err(|error| Error::new(error.to_string()))?;
         let Message { subject, body, receiver, options } = message;
         let sent = json!({"subject": subject, "body": body, "options": options});
         let rooms: Vec<_> = receiver.to.into_iter().map(|receiver| receiver.id).collect();

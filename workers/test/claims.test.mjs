@@ -7,7 +7,7 @@ import { PASSES_HANDSHAKES, path, startCluster, until } from "./lib/cluster.mjs"
 import { rawWorker } from "./lib/raw-worker.mjs";
 import { pair, serve } from "./lib/servers.mjs";
 
-const RECOVERY = { "namespaces./.recovery.max_age": "2m" };
+const WITHOUT_MIDDLEWARE = { "namespaces./.recovery.skip_middlewares": true };
 const WITH_MIDDLEWARE = { "namespaces./.recovery.skip_middlewares": false };
 
 const untilMetric = (node, name, value) =>
@@ -17,7 +17,7 @@ const untilMetric = (node, name, value) =>
 const twinOf = (t, client, url, auth) => Object.assign(open(t, url, { auth }), { _pid: client._pid });
 
 test("a worker serves clients that have recovered while no worker was there", async (t) => {
-  const cluster = await startCluster(t, 3, { ...RECOVERY, ...PASSES_HANDSHAKES });
+  const cluster = await startCluster(t, 3, { ...WITHOUT_MIDDLEWARE, ...PASSES_HANDSHAKES });
   const [own, other] = cluster.nodes;
   const app = path("test/apps/recovering.js");
   const first = cluster.spawn(app, [own]);

@@ -20,10 +20,14 @@ const bytesOf = async (node) => Math.round((await usageOf(node)) * node.settings
 const untilBytes = (node, bytes) => node.until(`copies of ${bytes} bytes`, async () => (await bytesOf(node)) === bytes);
 const sizeOf = (...values) => values.reduce((sum, value) => sum + JSON.stringify({ value }).length, 0);
 
-for (const [app, workerDies, emptyData] of [
-  ["stored.js", true, "{}"],
-  ["stored.py", false, '{"flotilla:removed":["value"]}'],
+/** Python's sessions also record what `connect` has written, and whether a later handler has removed it. */
+const historyOf = (removed) => ({ "flotilla:removed": { ...removed, "flotilla:connect": { value: "0".repeat(16) } } });
+
+for (const [app, workerDies, emptyData, notes] of [
+  ["stored.js", true, "{}", {}],
+  ["stored.py", false, JSON.stringify(historyOf({ value: null })), historyOf()],
 ]) {
+  const bytesFor = (...values) => values.reduce((sum, value) => sum + JSON.stringify({ value, ...notes }).length, 0);
   test(`${app}: a socket recovers whole or not at all after a crash ${workerDies ? "with" : "without"} its worker`, async (t) => {
     const cluster = await start(t, 3);
     const [survivor, victim] = cluster.nodes;
@@ -36,9 +40,9 @@ for (const [app, workerDies, emptyData] of [
     await ask(emptied, "store", null, null);
     await ask(beyondTotal, "store", "x".repeat(9000), null);
     for (const client of [tooLarge, shrunk]) await ask(client, "store", "x".repeat(20_000), null);
-    await untilBytes(victim, emptyData.length + sizeOf("changed", "login"));
+    await untilBytes(victim, emptyData.length + bytesFor("changed", "login"));
     await ask(shrunk, "store", "login", null);
-    await untilBytes(victim, emptyData.length + sizeOf("changed", "login", "login"));
+    await untilBytes(victim, emptyData.length + bytesFor("changed", "login", "login"));
     // Nothing waits for the data of these two, which is in the entries of the connect and of the join.
     const [newest] = await Promise.all([logIn(), ask(joined, "store", "joined", "lobby")]);
     clients.push(newest);

@@ -8,6 +8,8 @@ import { rawWorker } from "./lib/raw-worker.mjs";
 import { abandon, cut, returnTo } from "./lib/returns.mjs";
 
 const SEAMLESS = { FLOTILLA_HANDOVER: "seamless" };
+/** A raw worker would otherwise get a recovered socket twice. */
+const WITHOUT_CHECK = { "recovery.skip_middlewares": true };
 
 const start = (t, count, settings) => startCluster(t, count, { "recovery.max_age": "2m", ...settings });
 
@@ -83,7 +85,7 @@ for (const app of ["stored.js", "stored.py", "stored_data.py"]) {
 }
 
 test("a worker that does not offer its last changes keeps neither the late join nor the late data", async (t) => {
-  const cluster = await start(t, 1);
+  const cluster = await start(t, 1, WITHOUT_CHECK);
   const [node] = cluster.nodes;
   const worker = await rawWorker(t, cluster, node, {}, { stallsAt: ([kind]) => kind === "disconnected" });
   const client = await connect(t, node.url);
@@ -191,7 +193,7 @@ test("flotilla_worker reports data that is too large for a message, and its clie
 });
 
 test("the newest data returns at each depth near the limit of the node's parser, and when it is large", async (t) => {
-  const cluster = await start(t, 3, { "gateway.max_data_bytes": 30_000 });
+  const cluster = await start(t, 3, { "gateway.max_data_bytes": 30_000, ...WITHOUT_CHECK });
   const [first, second] = cluster.nodes;
   const worker = await rawWorker(t, cluster, first);
   await untilWorkers(cluster.nodes, 1);

@@ -76,7 +76,7 @@ test("the printed start commands make workers, which ask for the worker_timeout 
   const python = 'socketio.ASGIApp(socketio.AsyncServer(async_mode="asgi", ping_timeout=60))';
   writeFileSync(join(cwd, "main.py"), `import socketio\napp = ${python}\n`);
   for (const [, command] of [/^ +Node.js +(.*)/m, /^ +Python +(.*)/m].map((row) => row.exec(node.output))) {
-    const env = { FLOTILLA_URL: node.workersUrl, UVICORN_PORT: "0" };
+    const env = { FLOTILLA_URL: node.workersUrl, UVICORN_PORT: "0", FLOTILLA_PROGRAM: "both" };
     const worker = launch(t, ["sh", "-c", `cd "$0" && ${command}`, cwd], env);
     await worker.says(/worker_timeout = "85000ms"/);
   }

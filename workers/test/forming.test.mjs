@@ -86,7 +86,11 @@ describe("a cluster that cannot form", { concurrency: true }, () => {
   test("a node says that its own name resolves to loopback", async (t) => {
     const [first, second] = await machines(t, 2);
     const address = first.address.replace("127.0.0.1", AT_LOOPBACK);
-    const node = await first.start({ ...seedsOf([second], 2), "cluster.address": address });
+    const node = await first.start({
+      ...seedsOf([second], 2),
+      "cluster.address": address,
+      "cluster.allow_plain": true,
+    });
     await node.reports(`other machines cannot connect to n1: its cluster.address ${address} leads to the loopback`);
   });
 

@@ -5,11 +5,11 @@ import { test } from "node:test";
 import { ask, connect, next, open } from "./lib/clients.mjs";
 import { PASSES_HANDSHAKES, path, startCluster, until } from "./lib/cluster.mjs";
 
-async function startMixed(t, settings) {
+async function startMixed(t, settings, recovery) {
   const cluster = await startCluster(t, 1, settings);
   const [plain] = cluster.nodes;
-  const first = await cluster.addNode({ ...settings, "recovery.max_age": "2m" });
-  const second = await cluster.addNode({ ...settings, "recovery.max_age": "2m" });
+  const first = await cluster.addNode({ ...settings, "recovery.max_age": "2m", ...recovery });
+  const second = await cluster.addNode({ ...settings, "recovery.max_age": "2m", ...recovery });
   await cluster.start(3);
   const worker = await cluster.worker("recovering.js", [plain]);
   return { cluster, plain, first, second, worker };
@@ -44,7 +44,7 @@ test("a client recovers all emits of a node without recovery, but gets a new soc
 });
 
 test("a new worker at a node without recovery serves the newer connection of each socket", async (t) => {
-  const { cluster, plain, first, second, worker } = await startMixed(t, PASSES_HANDSHAKES);
+  const { cluster, plain, first, second, worker } = await startMixed(t, PASSES_HANDSHAKES, { "recovery.skip_middlewares": true });
   // Whichever node announces its sockets first, one older connection comes last.
   const moves = [
     [first, second],

@@ -98,8 +98,8 @@ describe("a stall", { concurrency: 3 }, () => {
     return { healthy, sick, relayed, poll, before };
   }
 
-  test("by default, a relay ends before its silent owner is declared dead", async (t) => {
-    const { healthy, sick, poll } = await stopOwner(t);
+  test("without the grace, a relay ends before its silent owner is declared dead", async (t) => {
+    const { healthy, sick, poll } = await stopOwner(t, { "cluster.stall_grace": "0s" });
     assert.match(await poll, /Session ID unknown/);
     assert.doesNotMatch(healthy.output, /declaring a node dead/);
     sick.process.child.kill("SIGCONT");

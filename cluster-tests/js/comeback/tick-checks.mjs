@@ -8,8 +8,12 @@ import { MAX_AGE } from "./setups.mjs";
  * @param {import("./history.mjs").Event[]} troubles
  */
 function keepsQuorum(troubles) {
-  const faults = troubles.filter(({ part, isLogged }) => part === "node" && !isLogged).flatMap(({ name }) => name.split(",").map((/** @type {string} */ link) => link.match(/n\d+/g)));
-  return faults.length === 0 || faults[0].some((/** @type {string} */ node) => faults.every((nodes) => nodes.includes(node)));
+  const faults = troubles
+    .filter(({ part, isLogged }) => part === "node" && !isLogged)
+    .flatMap(({ name }) => name.split(",").map((/** @type {string} */ link) => link.match(/n\d+/g)));
+  return (
+    faults.length === 0 || faults[0].some((/** @type {string} */ node) => faults.every((nodes) => nodes.includes(node)))
+  );
 }
 
 /** @type {import("./checks.mjs").Rules} */
@@ -44,7 +48,11 @@ export const TICK_RULES = {
         // A recovery delivers a tick this long after its emit.
         const from = Math.max(before.at - MAX_AGE, socket.settled + 0.001);
         if (decider("busy", from, tick.at)?.isIn && keepsQuorum(troublesAround(story, before.at, tick.at)))
-          yield [socket.tab.name, `lacks the ticks of ${tick.process} between ${before.number} and ${tick.number}`, { socket }];
+          yield [
+            socket.tab.name,
+            `lacks the ticks of ${tick.process} between ${before.number} and ${tick.number}`,
+            { socket },
+          ];
       }
     }
   },

@@ -35,7 +35,7 @@ async function watch(t, node, covered, ...args) {
 test("on three nodes with push", async (t) => {
   const nodes = await start(t, 3, { "admin.token": TOKEN });
   const [first, second, third] = nodes;
-  const client = await connect(t, third, { sub: "7", rooms: ["news", "order:1", "order:2"] });
+  const client = await connect(t, third, { sub: "7", session: { floor: "7" }, rooms: ["news", "order:1", "order:2"] });
   // After this write, the first node knows the client.
   await heardBy(first, [client]);
 
@@ -44,7 +44,7 @@ test("on three nodes with push", async (t) => {
     for (const [to, cause] of [
       [{ rooms: ["nwes"] }, /not in the room \["nwes"\]/],
       [{ namespace: "/kept", ...USER }, /in another namespace/],
-      [{ session: { user: 7 } }, /the string "7" for "user", not the number 7/],
+      [{ rooms: ["news"], session: { floor: 7 } }, /the string "7" for "floor", not the number 7/],
       [{ rooms: ["news"], session: { team: 3 } }, /lacks the key "team"/],
       [{ rooms: ["news"], except: ["order:1"] }, /excluded by except: "order:1"/],
     ]) {

@@ -34,7 +34,7 @@ test("--check-config names the cause why a key file admits nobody", (t) => {
     [pem(publicKey("rsa", { modulusLength: 1024 })), /admits nobody.*2048 to 8192 bits/, 2],
     [pem(key).repeat(3000), /admits nobody.*exceed 256 KiB/, 2],
     [Array.from({ length: 9 }, () => pem(publicKey("ed25519"))).join(""), /9 keys.*only the first 8/, 0],
-    [der.toString("base64"), /admits nobody.*BEGIN PUBLIC KEY/, 2],
+    [der.toString("base64"), /not in PEM.*BEGIN PUBLIC KEY/, 2],
     [der, /admits nobody.*in DER/, 2],
     ["\n", /admits nobody.*empty/, 2],
   ]) {

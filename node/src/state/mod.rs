@@ -7,7 +7,7 @@
 //! Read the modules in this order. Each uses only earlier ones, also through methods of [`State`]:
 //!
 //! 1. `change`: the changes that nodes propose, their outcomes, and the feature levels
-//! 2. `nodes`, `sockets`, `sessions`, `once_keys`, `revocations`, `buckets`, `workers`,
+//! 2. `nodes`, `sockets`, `sessions`, `once_keys`, `revocations`, `buckets`, `workers`, `callers`,
 //!    `sliced_calls`: the tables
 //! 3. `recovery`: detached sockets, and the packets that they miss. `presence`: the users in rooms
 //! 4. `lookup`: read access, and the sockets that a target matches

@@ -12,11 +12,14 @@ const MAX_CIRCLE: usize = 4;
 
 /// The reading orders that the `mod.rs` of these parts give.
 const READING_ORDERS: [(&str, &str); 3] = [
-    ("server", "base objects broadcast session handlers socket namespace io connection"),
+    (
+        "server",
+        "base objects broadcast session handlers socket namespace io single_task connection",
+    ),
     ("raft", "config base network storage apply parcels proposals membership lifecycle open"),
     (
         "state",
-        "change nodes sockets sessions once_keys revocations buckets workers sliced_calls recovery presence lookup apply snapshot open",
+        "change nodes sockets sessions once_keys revocations buckets workers callers sliced_calls recovery presence lookup apply snapshot open",
     ),
 ];
 

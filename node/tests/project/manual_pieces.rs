@@ -7,6 +7,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla::adapter::RecoveryConfig;
 use flotilla::apps::controllers::{Controller, SocketServer};
 use flotilla::apps::routes::{Request, Routes, Table};
 use flotilla::extractors::Rejection;
@@ -60,6 +61,7 @@ fn server(io: &Io, name: &str, mode: DeliveryMode, id: SessionId) -> Done {
     io.close();
     let error = "the database is down";
     let _ = (Rejection::new("no"), Rejection::retry(error), TestClient::builder);
+    RecoveryConfig::default();
     io.of(name);
     io.of("/chat");
     io.of_mode(name, mode);

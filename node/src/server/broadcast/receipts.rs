@@ -65,7 +65,7 @@ impl EmitError {
         }
     }
 
-    pub(in crate::server) fn kind(&self) -> ErrorKind {
+    pub(crate) fn kind(&self) -> ErrorKind {
         match self {
             Self::NoQuorum => ErrorKind::NoQuorum,
             Self::Timeout => ErrorKind::Timeout,

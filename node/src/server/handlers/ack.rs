@@ -6,8 +6,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
 
-use super::disclosure::INTERNAL_ERROR;
-use super::failure_ack::EventFailure;
+use super::failure_ack::{EventFailure, INTERNAL_ERROR};
 use crate::adapter::Activity;
 use crate::errors::ErrorKind;
 use crate::server::base::event_values::Args;

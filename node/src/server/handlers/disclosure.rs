@@ -7,6 +7,7 @@ use std::any::Any;
 use std::borrow::Cow;
 use std::error::Error as StdError;
 
+use super::failure_ack::INTERNAL_ERROR;
 use super::guard::Rejection;
 use crate::errors::ErrorKind;
 use crate::server::base::connect_error::ConnectError;
@@ -16,8 +17,6 @@ use crate::server::base::handler_calls;
 use crate::server::base::session_store::session_results::SessionError;
 use crate::server::broadcast::ack_emit::AckError;
 use crate::server::broadcast::receipts::EmitError;
-
-pub(crate) const INTERNAL_ERROR: &str = "internal server error";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Disclosure {

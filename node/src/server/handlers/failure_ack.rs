@@ -9,6 +9,8 @@ use crate::metrics::push_metrics::TEMPORARY_FAILURES;
 use crate::server::objects::socket_object::Socket;
 use crate::socketio::Payload;
 
+pub(crate) const INTERNAL_ERROR: &str = "internal server error";
+
 /// Why the node has not carried out an event.
 pub(crate) struct EventFailure {
     pub(crate) code: &'static str,

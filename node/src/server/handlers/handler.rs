@@ -9,8 +9,8 @@ use futures_util::FutureExt as _;
 use tracing::{debug, error, warn};
 
 use super::ack::ErrorAck;
-use super::disclosure::INTERNAL_ERROR;
 use super::extract::FromContext;
+use super::failure_ack::INTERNAL_ERROR;
 use super::handler_result::{HandlerResult, UnitByDefault};
 use crate::adapter::{Activity, Cluster, EventProblem, Phase};
 use crate::limits::{WarningLimit, shorten};

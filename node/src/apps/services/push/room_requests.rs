@@ -152,6 +152,6 @@ fn check(socket: &Socket, may_join: &MayJoin, room: &str) -> Result<(), EventFai
 
 /// `Gone` is temporary too: a node that was declared dead must reclaim the socket first.
 fn failure_of(error: &EmitError) -> EventFailure {
-    let is_temporary = !matches!(error, EmitError::TooManyRooms);
+    let is_temporary = matches!(error, EmitError::Gone) || error.kind().is_temporary();
     EventFailure { code: error.as_str(), message: error.to_string(), is_temporary }
 }

@@ -1,7 +1,7 @@
 //! Puts changed `socket.data` into the log entry of its socket's join or leave.
 //!
 //! Applications keep the name of a room in `data`, so a recovered socket must have both or neither.
-//! The client's node writes all other changes: see `clients/data_copies.rs`.
+//! The client's node writes all other changes: see `server/socket/data_copies.rs`.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem::take;

@@ -299,7 +299,8 @@ fn next_worker_gets_the_events_that_a_lost_one_has_not_handled() {
         let next = test.worker(2);
         test.crash(worker);
         assert_eq!(test.actions() == ["close WorkerLost"], reconnects);
-        assert_eq!(test.adopt(next, socket), ["sent!", "queued"]);
+        // A `reconnect` worker may live, and repeat the calls of the event that it has got.
+        assert_eq!(test.adopt(next, socket), ["sent!", "queued"][usize::from(reconnects)..]);
     }
 }
 
@@ -320,8 +321,12 @@ fn dead_node_drops_and_counts_the_events_of_a_lost_reconnect_worker() {
         let next = test.worker(2);
         let is_drop = |it: &&Action| matches!(it, Action::Socket(_, SocketStep::CountDrop(..)));
         let dropped = test.router.actions.iter().filter(is_drop).count();
-        let drops = reconnects && was_dead;
-        assert_eq!([dropped, test.adopt(next, new).len()], if drops { [3, 1] } else { [0, 4] });
+        let expected = match (reconnects, was_dead) {
+            (true, true) => [2, 1],
+            (true, false) => [0, 3],
+            (false, _) => [0, 4],
+        };
+        assert_eq!([dropped, test.adopt(next, new).len()], expected);
     }
 }
 
