@@ -8,9 +8,12 @@ import { test } from "node:test";
 import { connect } from "./lib/clients.mjs";
 import { Cluster, FLOTILLA, until, untilWorkers } from "./lib/cluster.mjs";
 import { startLoad } from "./lib/load.mjs";
+import { rawWorker } from "./lib/raw-worker.mjs";
 import { NEWEST_RELEASE, hasSources, releasedProgram, unpackRelease } from "./lib/releases.mjs";
 
 const [, CURRENT] = execFileSync(FLOTILLA, ["--version"], { encoding: "utf8" }).trim().split(" ");
+
+const ALLOWS_ROLLBACK = { "cluster.max_feature_level": 10 };
 
 /** A cluster without nodes that ends with the test `t`, and the release's folder `workers`. */
 function prepare(t, programs) {
@@ -29,7 +32,7 @@ async function startReleasedWorker(cluster, released, app, nodes) {
 }
 
 function untilVersions(node, expected) {
-  const versions = async () => String((await node.status()).members.map(({ version }) => version).sort());
+  const versions = async () => String((await node.status()).members.map(({ version }) => version.split("+")[0]).sort());
   return until("all versions", async () => (await versions()) === String(expected.toSorted()), versions);
 }
 
@@ -100,7 +103,7 @@ for (const app of ["counter.js", "counter.py"]) {
           const others = cluster.nodes.filter((other) => other !== node);
           await underLoad(t, others, async () => {
             assert.equal(await node.stop("SIGTERM"), 0, node.output);
-            await cluster.resume(node, {}, { program: version.program });
+            await cluster.resume(node, ALLOWS_ROLLBACK, { program: version.program });
           });
         }
         await untilVersions(cluster.nodes[0], Array(3).fill(version.number));
@@ -125,6 +128,22 @@ for (const app of ["counter.js", "counter.py"]) {
     assert.equal(named(), "0.1.9");
   });
 }
+
+test("a link from before the upgrade of the last node is told to number its calls", async (t) => {
+  const program = releasedProgram(t, NEWEST_RELEASE);
+  if (!program || !hasSources(t, NEWEST_RELEASE)) return;
+  const { cluster } = prepare(t, [program, FLOTILLA, FLOTILLA]);
+  const [last, own] = (await cluster.start(3)).nodes;
+  const worker = await rawWorker(t, cluster, own, { calls: { process: "ann", link: 1, sent: 0 } });
+  assert.equal(worker.welcome.settled, undefined);
+  assert.equal(await last.stop("SIGTERM"), 0, last.output);
+  await cluster.resume(last, {}, { program: FLOTILLA });
+  await worker.take("settled", 0);
+  worker.send(1, ["emit", "/", [], [], ["tick"], 0, 0, 0, 0]);
+  await worker.take("settled", 1);
+  const next = await rawWorker(t, cluster, own, { calls: { process: "ann", link: 2, sent: 1 } });
+  assert.equal(next.welcome.settled, 1);
+});
 
 test("the chat of the last release runs on the current package, and survives a deployment", async (t) => {
   if (!hasSources(t, NEWEST_RELEASE)) return;

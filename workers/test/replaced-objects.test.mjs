@@ -72,7 +72,7 @@ test("a kept adapter has all its members", async (t) => {
     function keep(namespace) {
       return (kept = create(...clients)(namespace));
     }
-    const { io } = await scriptedServer(t, {}, { adapter: keep });
+    const { io } = await scriptedServer(t, {}, { adapter: keep, flotilla: { handover: "reconnect" } });
     const { adapter } = io.of("/");
     await io.close();
     // The test's end closes the server again, when the clients of Redis are gone.

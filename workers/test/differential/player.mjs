@@ -103,7 +103,10 @@ export class Player {
       await this.#system.barrier.pass(this.#connected, false);
       const client = this.#clients.get(label);
       client.connection.uri = this.#system.addressOf(place, via).url;
-      client.socket.auth = { ...client.socket.auth, middleware: [], onConnect: [] };
+      const { middleware, onConnect, loginData } = client.socket.auth;
+      // Python's session loses a key that `connect` no longer writes.
+      const written = loginData ?? [...middleware, ...onConnect].filter(({ method }) => method === "set_data");
+      client.socket.auth = { ...client.socket.auth, middleware: [], onConnect: [], loginData: written };
       await this.#connect(client, place, check);
       if (!client.socket.recovered) this.#log.push({ origin: label, what: "recovered", value: false });
     },

@@ -199,7 +199,7 @@ async def connect(namespace: str, sid: str, environ: dict[str, Any], auth: dict[
         await run(auth["label"], auth["middleware"], namespace, sid)
         del scripts[sid]
         raise socketio.exceptions.ConnectionRefusedError("refused", {"label": auth["label"]})
-    calls = auth["middleware"] + auth["onConnect"]
+    calls = auth.get("loginData", []) + auth["middleware"] + auth["onConnect"]
     if environ.get("flotilla.recovered"):
         # The worker itself drops the effects of this second run. Only results would be in the log twice.
         calls = [call for call in calls if not call.get("hasResult")]
