@@ -70,7 +70,7 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
         await runFailing(shell, "bash older/deploy --keep-app"),
         /0\.1\.8 is not supported.*upgrade steps of 0\.2\.0.*Nothing was replaced/s,
       );
-      assert.equal(await onEach("flotilla --version"), `flotilla ${NEWEST_RELEASE}\n`.repeat(3));
+      assert.equal(await onEach("flotilla --version"), `flotilla ${NEWEST_RELEASE}+released\n`.repeat(3));
       await runLoop(shell, "cp flotilla/settings.toml older/; bash older/deploy 10.0.0.1 --keep-app", ready(1));
       assert.equal(await paste("ssh root@10.0.0.1 flotilla --version"), await paste("flotilla --version"));
       await assertWorkersHaveCompatibility();
@@ -89,7 +89,7 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
     );
     assert.equal(await onEach("grep -c 'on-marked-down' /etc/haproxy/haproxy.cfg"), "1\n1\n1\n");
     await runLoop(shell, DOWNGRADE);
-    assert.deepEqual(await members("version"), Array(3).fill(NEWEST_RELEASE));
+    assert.deepEqual(await members("version"), Array(3).fill(`${NEWEST_RELEASE}+released`));
     await assertWorkersHaveCompatibility();
     for (const [edit, message] of [
       ["d", /would behave like 0\.1\.4.*Nothing was replaced/],

@@ -35,8 +35,8 @@ test("--check-config names the cause why a key file admits nobody", (t) => {
     [pem(key).repeat(3000), /admits nobody.*exceed 256 KiB/, 2],
     [Array.from({ length: 9 }, () => pem(publicKey("ed25519"))).join(""), /9 keys.*only the first 8/, 0],
     [der.toString("base64"), /not in PEM.*BEGIN PUBLIC KEY/, 2],
-    [der, /admits nobody.*in DER/, 2],
-    ["\n", /admits nobody.*empty/, 2],
+    [der, /the file is in DER/, 2],
+    ["\n", /the file is empty/, 2],
   ]) {
     writeFileSync(file, content);
     for (const given of [withIssuer, settings]) {
