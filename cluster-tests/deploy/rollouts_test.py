@@ -178,6 +178,7 @@ class Rollouts(unittest.TestCase):
 
         for tag in ("1", "2"):
             workers = {"enabled": True, "port": 8080, "image": {"repository": "feathers", "tag": tag}}
+            workers["extraEnv"] = [{"name": "FLOTILLA_TAKEOVER", "value": "immediate"}]
             self.roll_out({"replicas": 1, "workers": workers, "settings": {"gateway.placement": "single"}})
             until("the rollout of the workers", has_rolled_out)
             until("one active worker", has_active_worker)

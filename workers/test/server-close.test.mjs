@@ -93,8 +93,10 @@ test("a standby ends the WebSockets that it has passed on, and lets pages finish
   const page = once(get(standby.urls[0], { agent: false }), "response").then(([response]) => text(response));
   await until("the page at the active worker", () => active.output.includes("page"));
   standby.child.kill("SIGTERM");
-  await within("the end of the WebSocket", once(ws, "close"), () => standby.output);
+  const closed = once(ws, "close");
+  await until("the standby's handover", async () => (await cluster.nodes[0].metric("flotilla_workers")) === 1);
   client.emit("finish pages");
   assert.equal(await within("the page", page), "whole");
-  await assertEnd(standby);
+  await within("the end of the WebSocket", closed, () => standby.output);
+  assert.equal(await standby.ended, 0);
 });

@@ -8,7 +8,7 @@ import { Server } from "@flotilla/socket.io";
 import { within } from "./lib/cluster.mjs";
 import { scriptedNode } from "./lib/scripted.mjs";
 
-test("a standby that cannot reach the active worker handles the request itself", async (t) => {
+test("a standby that cannot reach the active worker responds with 503", async (t) => {
   const node = await scriptedNode(t);
   const http = createServer((_request, response) => response.writeHead(201).end()).listen(0, "127.0.0.1");
   const io = new Server(http, { flotilla: { handover: "seamless", url: node.workersUrl } });
@@ -19,5 +19,5 @@ test("a standby that cannot reach the active worker handles the request itself",
   const response = fetch(`http://127.0.0.1:${http.address().port}/games`, { method: "POST" });
   const ask = (await link.take("server_emit"))[3];
   link.send(["answer", ask, [{ url: null, machine: "another" }], 0]);
-  assert.equal((await within("a response", response)).status, 201);
+  assert.equal((await within("a response", response)).status, 503);
 });

@@ -11,6 +11,8 @@ import { serve } from "./lib/servers.mjs";
 import { slowClient } from "./lib/slow-client.mjs";
 
 const SINGLE = { "gateway.placement": "single" };
+// The workers share this process, which must not restart.
+process.env.FLOTILLA_TAKEOVER = "immediate";
 
 /** Resolves to a worker that admits the users and the games in its `memory`. */
 async function serveFromMemory(t, cluster, node, memory) {

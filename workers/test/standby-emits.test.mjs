@@ -7,12 +7,12 @@ import { path, startCluster, until, within } from "./lib/cluster.mjs";
 
 describe("the emits of a standby", { concurrency: 2 }, () => {
   for (const KIND of ["node", "socketio", "worker"]) {
-    test(`${KIND}: with local, they reach clients only after a takeover. Without a choice, they cause a warning`, async (t) => {
+    test(`${KIND}: by default, they reach clients only after a takeover`, async (t) => {
       const cluster = await startCluster(t, 1, { "gateway.placement": "single" });
       const [node] = cluster.nodes;
       const file = path(`test/apps/ticker.${KIND === "node" ? "js" : "py"}`);
       const start = (FLOTILLA_STANDBY_EMITS, KICK) =>
-        cluster.spawn(file, [node], { KIND, FLOTILLA_STANDBY_EMITS, KICK });
+        cluster.spawn(file, [node], { KIND, FLOTILLA_STANDBY_EMITS, KICK, FLOTILLA_TAKEOVER: "immediate" });
       const hasWorkers = (count) =>
         until(`${count} workers`, async () => (await node.metric("flotilla_workers")) === count);
       const says = (worker, pattern) => worker.until(`${pattern}`, () => pattern.test(worker.output));
@@ -21,13 +21,11 @@ describe("the emits of a standby", { concurrency: 2 }, () => {
       const heard = new Set();
       const client = (await connect(t, node.url)).on("tick", (pid) => heard.add(pid));
 
-      const quiet = start("local", client.id);
+      const quiet = start("", client.id);
       await hasWorkers(2);
-      const [undecided, loud] = [start(""), start("cluster")];
-      await until("the ticks", () => [active, undecided, loud].every(({ pid }) => heard.has(pid)));
-      await says(undecided, /FLOTILLA_STANDBY_EMITS=local/);
-      for (const worker of [undecided, loud]) await worker.stop("SIGKILL");
-      assert.equal(undecided.output.match(/STANDBY_EMITS=local/g).length, 1);
+      const loud = start("cluster");
+      await until("the ticks", () => [active, loud].every(({ pid }) => heard.has(pid)));
+      await loud.stop("SIGKILL");
       assert.doesNotMatch(loud.output + quiet.output, /STANDBY_EMITS|^active/m);
       assert.ok(!heard.has(quiet.pid) && client.connected);
 

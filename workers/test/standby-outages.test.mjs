@@ -66,9 +66,11 @@ async function startStandby(t, kind, activeUrl) {
     link: await linkStandby(node, activeUrl),
     warns: (pattern) => worker.until("a warning", () => pattern.test(worker.output)),
     checks: (status) => until("the check", async () => (await request("/live/socket.io/active")).status === status),
-    /** Resolves to "itself", or to the body of another's response. */
+    /** Resolves to "itself", to "nobody" for a 503, or to the body of another's response. */
     async answerer(path = "/page", options = { method: "POST", body: "ahoy" }) {
-      const body = await (await request(path, options)).text();
+      const response = await request(path, options);
+      const body = await response.text();
+      if (response.status === 503) return "nobody";
       return body.startsWith(`${worker.pid} `) && body.endsWith(options.body ?? "") ? "itself" : body;
     },
   };
@@ -116,9 +118,9 @@ describe("a standby", { concurrency: true }, () => {
       });
 
       if (kind === "fastapi") {
-        await t.test("accepts the application's own WebSocket, and warns", async () => {
+        await t.test("refuses the application's own WebSocket, and warns", async () => {
           const ws = new WebSocket(`${worker.url.replace("http", "ws")}/own`);
-          assert.equal(Number((await within("a message", once(ws, "message")))[0]), worker.pid);
+          await assert.rejects(within("a message", once(ws, "message")), /Unexpected server response/);
           await warns(/own WebSockets/);
         });
       }
@@ -139,30 +141,33 @@ describe("a standby", { concurrency: true }, () => {
         }
       });
 
-      await t.test("answers itself, and names the fix, if the active worker has the site's certificate", async (t) => {
-        const site = await listen(t, https.createServer({ key: PEM, cert: PEM }), "https");
-        // A Python worker announces its port with http://. The Flask application takes the scheme from the header.
-        for (const url of kind === "threads" ? [site.url, site.url.replace("https", "http")] : [site.url]) {
-          await next.setActive(url);
-          assert.equal(await answerer("/page", { headers: { "x-forwarded-proto": "https" } }), "itself");
-        }
-        await warns(/own memory.*Set FLOTILLA_WORKER_URL/);
-      });
+      await t.test(
+        "responds with 503, and names the fix, if the active worker has the site's certificate",
+        async (t) => {
+          const site = await listen(t, https.createServer({ key: PEM, cert: PEM }), "https");
+          // A Python worker announces its port with http://. The Flask application takes the scheme from the header.
+          for (const url of kind === "threads" ? [site.url, site.url.replace("https", "http")] : [site.url]) {
+            await next.setActive(url);
+            assert.equal(await answerer("/page", { headers: { "x-forwarded-proto": "https" } }), "nobody");
+          }
+          await warns(/with 503.*Set FLOTILLA_WORKER_URL/);
+        },
+      );
 
-      await t.test("answers itself only while the active worker's port is closed", async () => {
+      await t.test("responds with 503 only while the active worker's port is closed", async () => {
         await next.setActive(first.url);
         first.close();
-        assert.equal(await answerer(), "itself");
+        assert.equal(await answerer(), "nobody");
         await next.setActive(second.url);
         assert.equal(await answerer(), "second");
       });
 
-      await t.test("answers itself if it was the last active worker, but fails the check", async () => {
+      await t.test("responds with 503 if it was the last active worker, and has lost its link", async () => {
         next.send(lease(true));
         await checks(200);
         next.ws.terminate();
         await checks(503);
-        assert.equal(await answerer(), "itself");
+        assert.equal(await answerer(), "nobody");
       });
     });
 
@@ -171,12 +176,12 @@ describe("a standby", { concurrency: true }, () => {
       const next = await listen(t, answering("next"));
 
       await t.test("waits only once if no worker says that it is active", async () => {
-        assert.equal(await answerer(), "itself");
+        assert.equal(await answerer(), "nobody");
         await warns(/no worker says that it is active/);
         // A request that waited would ask, and get this answer.
         await link.sync();
         await link.setActive(next.url);
-        assert.equal(await answerer(), "itself");
+        assert.equal(await answerer(), "nobody");
         link.send(lease(false));
         await until("the next active worker", async () => (await answerer()) === "next");
       });
@@ -193,13 +198,13 @@ describe("a standby", { concurrency: true }, () => {
       await t.test("does not dial a silent port for each request", async (t) => {
         const silent = await listen(t, net.createServer(), "https");
         await link.setActive(silent.url);
-        for (let count = 0; count < 10; count += 1) assert.equal(await answerer(), "itself");
+        for (let count = 0; count < 10; count += 1) assert.equal(await answerer(), "nobody");
         assert.ok(silent.accepted.length < 10);
       });
     });
   }
 
-  test("in uvicorn with TLS answers itself, although the active worker announces its port with http://", async (t) => {
+  test("in uvicorn with TLS responds with 503, although the active worker announces its port with http://", async (t) => {
     const [cluster, node] = [new Cluster(), await scriptedNode(t)];
     t.after(() => cluster.stop());
     const file = join(cluster.directory, "site.pem");
@@ -208,6 +213,6 @@ describe("a standby", { concurrency: true }, () => {
     await linkStandby(node, (await listen(t, https.createServer({ key: PEM, cert: PEM }))).url);
     const request = https.get(`${worker.url.replace("http", "https")}/page`, { ca: PEM, servername: "shop.example" });
     const [response] = await within("a response", once(request, "response"));
-    assert.equal(parseInt(await text(response)), worker.pid, worker.output);
+    assert.equal(response.resume().statusCode, 503, worker.output);
   });
 });

@@ -12,6 +12,7 @@ import { untilConnected } from "./lib/connect.mjs";
 import { journal, startKeyed } from "./lib/keyed.mjs";
 
 const RECONNECTING = { reconnection: true, reconnectionDelay: 10, reconnectionDelayMax: 50 };
+const AT_ONCE = { FLOTILLA_TAKEOVER: "immediate" };
 
 async function start(t, placement = "single") {
   const cluster = await startCluster(t, 1, { "gateway.placement": placement });
@@ -38,7 +39,7 @@ describe("single", { concurrency: 2 }, () => {
   for (const [firstKind, secondKind, handover] of PAIRS) {
     test(`${firstKind} is active, and hands over to ${secondKind} with ${handover}`, async (t) => {
       const cluster = await start(t);
-      const env = { FLOTILLA_HANDOVER: handover, FLOTILLA_LOCAL_PATHS: "/status,/metrics" };
+      const env = { ...AT_ONCE, FLOTILLA_HANDOVER: handover, FLOTILLA_LOCAL_PATHS: "/status,/metrics" };
       const first = await startKeyed(cluster, firstKind, cluster.nodes, env);
       const client = await untilConnected(open(t, cluster.nodes[0].url, RECONNECTING));
       const [pid, epoch] = await ask(client, "who");
@@ -96,7 +97,7 @@ describe("single", { concurrency: 2 }, () => {
     }
   });
 
-  test("without a node, the last active worker answers the requests of all workers", async (t) => {
+  test("without a node, all workers respond with 503", async (t) => {
     const cluster = await start(t);
     const active = await startKeyed(cluster, "node");
     await until("an active worker", async () => (await check(active)) === 200);
@@ -106,7 +107,7 @@ describe("single", { concurrency: 2 }, () => {
     assert.deepEqual(await answerers(), [active.pid, active.pid]);
     await cluster.nodes[0].stop("SIGKILL");
     for (const worker of workers) await until("a failing check", async () => (await check(worker)) === 503);
-    assert.deepEqual(await answerers(), [active.pid, active.pid]);
+    for (const { url } of workers) assert.equal((await fetch(`${url}/page`)).status, 503);
   });
 
   test("with other keys, each worker passes the check and answers itself, and only a key has an epoch", async (t) => {
@@ -126,7 +127,7 @@ describe("single", { concurrency: 2 }, () => {
     const cluster = await start(t);
     const workers = [];
     for (const count of [1, 2, 3]) {
-      const env = { NODE_OPTIONS: `--import "${path("node/register.js")}"` };
+      const env = { ...AT_ONCE, NODE_OPTIONS: `--import "${path("node/register.js")}"` };
       const worker = await cluster.worker("feathers/app.mjs", cluster.nodes, env);
       workers.push(Object.assign(worker, { url: `http://127.0.0.1:${/^port (\d+)/m.exec(worker.output)[1]}` }));
       await hasWorkers(cluster, count);

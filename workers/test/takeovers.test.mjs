@@ -1,90 +1,222 @@
-// A standby that takes over from another worker warns that its loaded data may be old.
+// With the placement "single", no process serves or saves the data that it has loaded before another one served.
+// SEED=n chooses other orders of the faults.
 
 import assert from "node:assert/strict";
-import { hostname } from "node:os";
+import { readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { describe, test } from "node:test";
-import { ask, connect } from "./lib/clients.mjs";
-import { Cluster, startCluster, until } from "./lib/cluster.mjs";
-import { startKeyed } from "./lib/keyed.mjs";
-import { rawWorker } from "./lib/raw-worker.mjs";
-import { scriptedNode } from "./lib/scripted.mjs";
+import { setTimeout as delay } from "node:timers/promises";
+import { Network } from "../../cluster-tests/js/lib/network.mjs";
+import { SEED, generator } from "../../cluster-tests/js/lib/random.mjs";
+import { ask, connect, open } from "./lib/clients.mjs";
+import { FLOTILLA, Process, path, startCluster, until, untilWorkers, within } from "./lib/cluster.mjs";
+import { launch } from "./lib/launch.mjs";
 
-const WARNING = /takes over from another worker\. It loaded its data \d+ s ago.*flotilla init --app-on ADDRESS/g;
-const STRICT = { NODE_OPTIONS: "--throw-deprecation", PYTHONWARNINGS: "error::UserWarning" };
-const CONNECTION = {
-  id: "c",
-  url: "/",
-  headers: {},
-  address: "127.0.0.1",
-  port: 0,
-  secure: false,
-  remote: false,
-  protocol: 4,
+const SINGLE = { "gateway.placement": "single", "raft.durability": "os", "gateway.worker_timeout": "6s" };
+const RESTART = /standby exits, because another worker has served.*FLOTILLA_TAKEOVER=immediate/;
+const GUNICORN = "gunicorn --threads 8 -b 127.0.0.1:0 notes:app";
+/** The command, and its `KIND`. */
+const PROGRAMS = {
+  "Node.js": [["node", "-r", path("node/register.js"), "../notes.js"]],
+  "Node.js without register": ["node ../notes.js"],
+  uvicorn: ["uvicorn --host 127.0.0.1 --port 0 notes:app", "asgi"],
+  "gunicorn --preload": [`${GUNICORN} --preload`, "wsgi"],
+  flotilla_worker: ["python notes.py", "worker"],
 };
 
-const warningsOf = ({ output }) => output.match(WARNING)?.length ?? 0;
-const lease = (isActive) => ["lease", 600_000, isActive, isActive ? 1 : null];
+async function startSite(t, [command, KIND]) {
+  const cluster = await startCluster(t, 1, SINGLE);
+  const NOTES = join(cluster.directory, "notes.json");
+  writeFileSync(NOTES, "[]");
+  return {
+    cluster,
+    start: (env) => launch(t, command, { KIND, NOTES, ...env }, cluster),
+    stored: () => JSON.parse(readFileSync(NOTES, "utf8")),
+    add: async (note) => ask(await connect(t, cluster.nodes[0].url), "add", note),
+  };
+}
 
-/** Plays the node's part for a standby, and with `hasOther` also that of another, active worker. */
-async function takeOver(node, kind, hasOther) {
-  const link = await node.link({ placement: "single" }, ["workers", 2], lease(false));
-  if (kind === "none") {
-    if (hasOther) link.send(["server_event", "/", ["$flotilla:probe", "active"], 0]);
-  } else {
-    const [, , , question] = await until("the question", () =>
-      link.frames.find(([name, , args]) => name === "server_emit" && args[0] === "$flotilla:active"),
-    );
-    const address = hasOther ? { url: null, machine: hostname() } : null;
-    link.send(["answer", question, [address], 0], ["answered", question, true]);
+/** Three supervised workers, each with a link that can be cut, and clients that add notes all the time. */
+async function superviseUnderLoad(t, { cluster, start }, hasPages) {
+  const network = new Network(t, () => cluster.reserve());
+  const site = { network, acknowledged: [], workers: [], lastPid: 0 };
+  let isOver = false;
+  site.end = () => (isOver = true);
+  t.after(site.end);
+  for (const slot of [0, 1, 2]) {
+    const { proxy } = await network.addRoute(slot, "node", cluster.nodes[0].addresses.gateway);
+    (async () => {
+      while (!isOver) {
+        const worker = (site.workers[slot] = start({ FLOTILLA_URL: `ws://${proxy}` }));
+        worker.url().then((url) => (worker.page = url), String);
+        await worker.ended;
+      }
+    })();
   }
-  return link;
+  const client = open(t, cluster.nodes[0].url, {
+    reconnection: true,
+    reconnectionDelay: 50,
+    reconnectionDelayMax: 200,
+  });
+  const addByPage = async (url, note) => {
+    const response = await fetch(`${url}/${note}`, { method: "POST" }).catch(() => undefined);
+    if (response?.ok) site.acknowledged.push(note);
+  };
+  (async () => {
+    for (let number = 0; !isOver; number += 1) {
+      const note = `note-${number}`;
+      const { page } = site.workers[number % 3];
+      if (hasPages && page && number % 2) addByPage(page, note);
+      else if (client.connected)
+        client.emit("add", note, (pid) => (site.acknowledged.push(note), (site.lastPid = pid)));
+      await delay(40);
+    }
+  })();
+  site.untilServed = async () => {
+    await untilWorkers(cluster.nodes, 3);
+    site.lastPid = 0;
+    return until("an ack", () => site.workers.find(({ group }) => group.includes(String(site.lastPid))));
+  };
+  return site;
 }
 
-/** A standby does not show that it has got the active worker's announcement, so a further one listens for it. */
-async function untilAnnounced(t, cluster, node) {
-  const listener = await rawWorker(t, cluster, node, { lease: true });
-  await until("the announcement", () =>
-    listener.frames.some(([name, , args]) => name === "server_event" && args[1] === "active"),
-  );
-  listener.ws.close();
-  await until("two workers", async () => (await node.metric("flotilla_workers")) === 2);
-  await ask(await connect(t, node.url), "who");
-}
+const FAULTS = {
+  "a stop": (_site, active) => active.stop("SIGTERM"),
+  "a kill": (_site, active) => (active.signalGroup("SIGKILL"), active.ended),
+  "a stop of a standby": ({ workers }, active) => workers.find((worker) => worker !== active).stop("SIGTERM"),
+  async "a cut, and a stop behind it"(site, active) {
+    const { lastPid } = site;
+    const slot = site.workers.indexOf(active);
+    const repair = await site.network.block(({ from }) => from === slot, "dropped");
+    await until("another worker", () => site.lastPid !== lastPid);
+    await active.stop("SIGTERM");
+    await repair();
+  },
+  async "a cut that ends"(site, active) {
+    const { lastPid } = site;
+    const slot = site.workers.indexOf(active);
+    const repair = await site.network.block(({ from }) => from === slot, "refused");
+    await until("another worker", () => site.lastPid !== lastPid);
+    await repair();
+  },
+  async "a deployment"(site) {
+    for (const slot of [0, 1, 2]) {
+      await site.workers[slot].stop("SIGTERM");
+      await site.untilServed();
+    }
+  },
+};
 
-describe("the warning of a takeover", { concurrency: 2 }, () => {
-  for (const kind of ["node", "threads", "none"]) {
-    test(`${kind}: the next active worker prints it, but not the first one`, async (t) => {
-      const cluster = await startCluster(t, 1, { "gateway.placement": "single" });
+describe("a standby", { concurrency: 2 }, () => {
+  for (const [name, program] of Object.entries(PROGRAMS)) {
+    test(`${name}: exits when its turn comes, without shutdown code, and counts as no crash`, async (t) => {
+      const { cluster, start, stored, add } = await startSite(t, program);
       const [node] = cluster.nodes;
-      const first = await startKeyed(cluster, kind);
-      assert.equal((await ask(await connect(t, node.url), "who"))[0], first.pid);
-      const second = await startKeyed(cluster, kind, [node], STRICT);
-      await until("two workers", async () => (await node.metric("flotilla_workers")) === 2);
-      // A standby passes a request on only when it knows the active worker.
-      if (kind !== "none") await (await fetch(`${second.url}/page`)).text();
-      else await untilAnnounced(t, cluster, node);
-      assert.equal(warningsOf(second), 0);
-      await first.stop("SIGTERM");
-      await second.until("the warning", () => warningsOf(second) === 1);
-      assert.equal(warningsOf(first), 0);
-      assert.equal((await ask(await connect(t, node.url), "who"))[0], second.pid);
+      const first = start();
+      const firstPid = await add(1);
+      const [standby, stopped] = [start(), start()];
+      await untilWorkers([node], 3);
+      await add(2);
+      assert.equal(await stopped.stop("SIGTERM"), 0, stopped.output);
+      assert.match(stopped.output, /without the application's shutdown code/);
+
+      first.child.kill("SIGTERM");
+      const end = await within("the standby's exit", standby.ended, () => standby.output);
+      assert.equal(end, name.includes("preload") ? "SIGKILL" : 75, standby.output);
+      assert.match(standby.output, RESTART);
+      assert.deepEqual(stored(), [1, 2, `end of ${firstPid}`], "standbys wait for the shutdown code");
+      start();
+      await add(3);
+      assert.deepEqual(stored(), [1, 2, `end of ${firstPid}`, 3]);
+      assert.equal(await node.metric("flotilla_workers_lost_total"), 0);
+    });
+  }
+
+  for (const [index, name] of ["Node.js", "uvicorn"].entries()) {
+    test(`${name}: each acknowledged note outlasts all faults`, async (t) => {
+      const place = await startSite(t, PROGRAMS[name]);
+      const site = await superviseUnderLoad(t, place, true);
+      const random = generator(SEED + index);
+      const faults = Object.entries(FAULTS).map((fault) => [random(), ...fault]);
+      for (const [, fault, inject] of faults.sort(([one], [other]) => one - other)) {
+        await inject(site, await site.untilServed());
+        await site.untilServed();
+        const acknowledged = [...site.acknowledged];
+        const stored = new Set(place.stored());
+        assert.deepEqual(
+          acknowledged.filter((note) => !stored.has(note)),
+          [],
+          `after ${fault}`,
+        );
+      }
+      site.end();
     });
 
-    for (const hasOther of [false, true]) {
-      const outcome = hasOther ? "comes once for two takeovers" : "does not come if no other worker was active";
-      test(`${kind}: it ${outcome}`, async (t) => {
-        const [cluster, node] = [new Cluster(), await scriptedNode(t)];
-        t.after(() => cluster.stop());
-        const worker = await startKeyed(cluster, kind, [node]);
-        for (let links = 0; links < 2; links += 1) {
-          const link = await takeOver(node, kind, hasOther);
-          link.send(lease(true), lease(true), ["connect", 1, 1, `s${links}`, "/", 0, {}, CONNECTION, [], {}]);
-          await link.take("accept");
-          link.ws.terminate();
-        }
-        await worker.stop("SIGKILL");
-        assert.equal(warningsOf(worker), hasOther ? 1 : 0, worker.output);
-      });
-    }
+    test(`${name}: its age counts from its start, and its data stays old after a restart of all nodes`, async (t) => {
+      const { cluster, start, add } = await startSite(t, PROGRAMS[name]);
+      const network = new Network(t, () => cluster.reserve());
+      const route = await network.addRoute("late", "node", cluster.nodes[0].addresses.gateway);
+      const repair = await network.block(() => true, "refused");
+      const late = start({ FLOTILLA_URL: `ws://${route.proxy}`, FLOTILLA_TAKEOVER: "restart" });
+      const first = start();
+      await add(1);
+      assert.equal((await fetch(`${await late.url()}/2`)).status, 503, "a process without a link serves no page");
+      await first.stop("SIGTERM");
+      await cluster.nodes[0].stop("SIGKILL");
+      await cluster.resume(cluster.nodes[0], { "gateway.address": route.target });
+      await repair();
+      assert.equal(await within("the exit", late.ended, () => late.output), 75);
+    });
+
+    test(`${name}: takes over at once if it loads nothing, and with a warning in development`, async (t) => {
+      const { cluster, start, add } = await startSite(t, PROGRAMS[name]);
+      const env = { FLOTILLA_TAKEOVER: "immediate" };
+      const first = start(env);
+      await add(1);
+      const second = start(env);
+      await untilWorkers(cluster.nodes, 2);
+      await first.stop("SIGTERM");
+      assert.equal(await add(2), second.pid);
+
+      const [listen, gateway] = [await cluster.reserve(), await cluster.reserve()];
+      const ports = { listen, gateway, admin: "127.0.0.1:0", push: "127.0.0.1:0", cluster: "127.0.0.1:0" };
+      const flags = Object.entries(ports).flatMap(([key, address]) => ["--set", `${key}.address=${address}`]);
+      const options = { cwd: cluster.directory };
+      const dev = new Process(FLOTILLA, ["dev", "--set", "gateway.placement=single", ...flags], {}, options);
+      t.after(() => dev.stop("SIGKILL"));
+      const inDev = async () => {
+        const worker = start({ FLOTILLA_URL: `ws://${gateway}` });
+        // A response shows that the worker has had a lease.
+        await until("a page", async () => (await fetch(`${await worker.url()}/page`)).ok);
+        await worker.says(/linked to the node/);
+        return worker;
+      };
+      const [active, standby] = [await inDev(), await inDev()];
+      await active.stop("SIGTERM");
+      await standby.says(/takes over with the data that it loaded.*In production it would exit/);
+      assert.doesNotMatch(active.output + second.output, /takes over/);
+    });
+  }
+
+  const SHARING = [
+    ["gunicorn -w 2", [`${GUNICORN} -w 2`, "wsgi"]],
+    [
+      "Node.js in a cluster",
+      [
+        [
+          "node",
+          "-e",
+          `const c = require("cluster"); c.setupPrimary({ exec: "../notes.js", execArgv: [] }); c.fork(); c.fork()`,
+        ],
+      ],
+    ],
+  ];
+  for (const [name, program] of SHARING) {
+    test(`${name}: exits at its start if it shares the active worker's port`, async (t) => {
+      const app = (await startSite(t, program)).start();
+      await until("the fix", () =>
+        /shares its port with the active worker.*Give each worker its own port/.test(app.output),
+      );
+    });
   }
 });

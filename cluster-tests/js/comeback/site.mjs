@@ -135,13 +135,13 @@ export class Site extends Deployment {
     const file = here(setup.handlers === "node" ? "apps/chat.cjs" : "apps/chat.py");
     const drawn = {
       FLOTILLA_HANDOVER: setup.handover,
-      // It acts only with `single`, and must never cost a client an emit of the active worker.
-      FLOTILLA_STANDBY_EMITS: "local",
       ...(setup.recovery && { MAX_AGE }),
       ...(setup.checkedRequests && { REQUEST_VALUES: "1" }),
       ...(setup.presence && !setup.tokens && { FLOTILLA_SESSION_KEYS: "user" }),
     };
-    const env = { NAMESPACE: setup.namespace, ...(setup.production ? workerEnvironment() : drawn) };
+    // The chat loads nothing at its start. workers/test/takeovers.test.mjs has rounds with restarts.
+    const standby = setup.placement === "single" && { FLOTILLA_TAKEOVER: "immediate", FLOTILLA_STANDBY_EMITS: "local" };
+    const env = { NAMESPACE: setup.namespace, ...standby, ...(setup.production ? workerEnvironment() : drawn) };
     for (let at = 0; at < setup.workers; at += 1) {
       const packages = this.#isReleased("releasedWorkers", at) ? released : undefined;
       const preferred = { own: this.nodes[at], next: this.nodes[(at + 1) % setup.nodes] }[setup.preferred];

@@ -49,7 +49,7 @@ function withServers(config, nodes) {
 function initHaproxy(backend) {
   const cwd = mkdtempSync(join(tmpdir(), "flotilla-init-"));
   const flags = [`--backend=${backend}`, "--nodes=10.0.0.1,10.0.0.2,10.0.0.3", "--domain=chat.example.com"];
-  execFileSync(FLOTILLA, ["init", ...flags], { cwd });
+  execFileSync(FLOTILLA, ["init", "--app-on=all", ...flags], { cwd });
   const config = readFileSync(join(cwd, "flotilla/haproxy.cfg"), "utf8");
   rmSync(cwd, { recursive: true });
   return config.replace(/^listen push\n( .*\n)*|^ +(user|group) .*\n/gm, "");

@@ -8,6 +8,8 @@ import { path } from "./computer.mjs";
 export const page = (name) => readFileSync(path(`../../../docs/${name}.md`), "utf8");
 export const blocks = (name, language) =>
   [...page(name).matchAll(RegExp(`^\`\`\`${language}\n(.*?)^\`\`\``, "gms"))].map(([, text]) => text);
+/** The first step of the guide, for an application that runs on each machine. */
+export const INIT_ON_ALL = blocks("production", "sh")[0].replace("--app-on 10.0.0.1", "--app-on all");
 // With the default timeouts, six nodes on a busy machine can fail to keep a leader.
 export const CALM = `FLOTILLA_RAFT__HEARTBEAT_INTERVAL=200ms
 FLOTILLA_RAFT__ELECTION_TIMEOUT_MIN=1500ms

@@ -8,9 +8,9 @@ import { obstacle, openShell, path } from "./computer.mjs";
 import { CALM, blocks, npmInstall, onAll, page, pipDownload, runFailing, runLoop, status } from "./guide.mjs";
 
 const [INIT, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, , DEPLOY] = blocks("production", "sh");
-const APP_ON = /(?<=`)flotilla init --app-on 10\.0\.0\.1(?=`)/.exec(page("production"))[0];
+const NAME_FOLDERS = /(?<=`)flotilla init --data db,.* --scratch logs(?=`)/.exec(page("production"))[0];
 const MACHINES = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
-const DATA = "/var/lib/flotilla-app/goals.json";
+const DATA = "/var/lib/flotilla-app/db/goals.json";
 // By default, uvicorn waits for the open polls of the official server.
 const QUICK_STOP = "--timeout-graceful-shutdown 0 --log-level critical";
 const OFFICIAL = {
@@ -37,7 +37,7 @@ test("an application for one process loses no saved data", { skip: obstacle() },
     const found = await report(port);
     const stored = new Set(JSON.parse(await read()));
     assert.deepEqual(
-      found.acknowledged.filter((goal) => !stored.has(goal)),
+      ["existing", ...found.acknowledged].filter((goal) => !stored.has(goal)),
       [],
     );
     return found;
@@ -84,12 +84,18 @@ test("an application for one process loses no saved data", { skip: obstacle() },
   }
 
   for (const name of ["app.js", "main.py"]) write(name, readFileSync(path(`goals/${name}`)));
-  await paste("npm init --yes; rm flotilla-node-*.tgz; flotilla init; mkdir official");
+  await paste(`npm init --yes; rm flotilla-node-*.tgz; flotilla init
+    mkdir official; echo '["existing"]' > official/goals.json`);
   await npmInstall(shell, "socket.io@4.8 ./flotilla-socket.io-*.tgz");
-  await paste(`${INIT}${ADD_NODE_APP}${APP_ON}
+  await paste(`${INIT}${ADD_NODE_APP}cp -R official flotilla/app/db; mkdir flotilla/app/logs; touch flotilla/app/logs/old
     printf '%s\\n' '${CALM}' FLOTILLA_DRAIN_DELAY=0s >> flotilla/secrets.env
     ${onAll("ssh root@$N touch /run/flotilla-app.supervised")}`);
-  await runLoop(shell, INSTALL, ["is set up", "is set up", "is ready"]);
+  assert.match(
+    await runFailing(shell, `${INSTALL.trim()} --wait 10`),
+    /no worker after.*--data for data, or --scratch/,
+  );
+  assert.match(await runLoop(shell, `${NAME_FOLDERS}\n${INSTALL}`), /copied app\/db to/);
+  assert.equal(await onHome("ls /var/lib/flotilla-app/logs /opt/flotilla/current/app/db | grep -v :"), "\nstarts\n");
   await assertServesAlone();
   await paste(`node ${path("goals/clients.mjs")} 9000 https://chat.example.com https://10.0.0.{2,3} >&2 &
     node ${path("goals/clients.mjs")} 9001 http://127.0.0.1:3100{,,} >&2 &`);
@@ -115,13 +121,12 @@ test("an application for one process loses no saved data", { skip: obstacle() },
     await assertServesAlone();
   });
 
-  await t.test("install works with the edited releases.sh of the last release", async (t) => {
+  await t.test("install refuses the edited releases.sh of the last release", async (t) => {
     const program = releasedProgram(t, NEWEST_RELEASE);
     if (!program) return;
     await paste(`cp flotilla/releases.sh .; ${program} init --dir old --nodes ${MACHINES} --domain chat.example.com
       sed 's/--omit=dev/& --legacy-peer-deps/' old/releases.sh > flotilla/releases.sh; flotilla init`);
-    assert.doesNotMatch(await runLoop(shell, `bash flotilla/deploy ${home} --keep-app`, ready(1)), /not found/);
-    assert.equal(await onHome("grep -c PREFERRED_NODE=10.0.0.1: /etc/flotilla/compatibility.env"), "1\n");
+    assert.match(await runFailing(shell, `bash flotilla/deploy ${home} --keep-app`), /Merge releases\.sh\.new/);
     await assertSaved();
     await paste("mv releases.sh flotilla/");
   });
@@ -168,7 +173,7 @@ test("an application for one process loses no saved data", { skip: obstacle() },
   await compare(t, "Python", "");
 
   await t.test("the ways to all machines and back need --force too", async () => {
-    await paste(`flotilla init --backend node --app-on all; ${ADD_NODE_APP}`);
+    await paste(`flotilla init --backend node --app-on all --data= --scratch db,logs; ${ADD_NODE_APP}`);
     assert.match(await runFailing(shell, INSTALL), /would move from 10\.0\.0\.1 to each machine/);
     await runLoop(shell, "bash flotilla/deploy 10.0.0.3 --force", ready(1));
     await eventually(STATUS.trim(), /for one process, but 2 workers run/);

@@ -6,6 +6,7 @@ import { NEWEST_RELEASE, releasedProgram } from "../../../workers/test/lib/relea
 import { obstacle, openShell, path } from "./computer.mjs";
 import {
   CALM,
+  INIT_ON_ALL,
   assertRefused,
   blocks,
   npmInstall,
@@ -18,7 +19,7 @@ import {
   watchClients,
 } from "./guide.mjs";
 
-const [INIT, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, PUSH, DEPLOY, ADD_RUST] = blocks("production", "sh");
+const [, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, PUSH, DEPLOY, ADD_RUST] = blocks("production", "sh");
 const THREE_ALIVE = /(^10\.0\.0\.\d +(leader|voter) +alive .*\n){3}/m;
 const CLIENT = `require('${path("../node_modules/socket.io-client")}')`;
 /** The code in the text of a page that begins with `start`. */
@@ -104,7 +105,7 @@ describe(
       write("app.js", blocks("node", "js")[0]);
       await paste("npm init --yes; rm flotilla-node-*.tgz; flotilla init --recovery");
       await npmInstall(shell, "socket.io@4.8 ./flotilla-socket.io-*.tgz");
-      await paste(INIT + ADD_NODE_APP + "touch flotilla/app/old-page.html");
+      await paste(INIT_ON_ALL + ADD_NODE_APP + "touch flotilla/app/old-page.html");
 
       await t.test("install takes over no machine that was set up by hand, and no other machine", async () => {
         await paste("ssh root@10.0.0.1 'echo FLOTILLA_CLUSTER__SECRET=mine > /etc/flotilla.env'");
@@ -320,7 +321,7 @@ app.other_asgi_app = who
       write("main.py", blocks("python", "python")[0] + who);
       write("requirements.txt", "uvicorn");
       await pipDownload(shell, "uvicorn gunicorn flask-socketio");
-      await paste(`${INIT}${ADD_PYTHON_APP}${TURN_RECOVERY_ON}\ntouch flotilla/app/old-page.html`);
+      await paste(`${INIT_ON_ALL}${ADD_PYTHON_APP}${TURN_RECOVERY_ON}\ntouch flotilla/app/old-page.html`);
       await installFirst(shell, true);
       await assertNoGaps(t, shell, `echo '# second-version' >> main.py\n${ADD_PYTHON_APP}`);
 

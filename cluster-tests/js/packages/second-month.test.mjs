@@ -5,9 +5,20 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { NEWEST_RELEASE, releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { obstacle, openShell } from "./computer.mjs";
-import { CALM, assertRefused, blocks, npmInstall, onAll, runFailing, runLoop, status, watchClients } from "./guide.mjs";
+import {
+  CALM,
+  INIT_ON_ALL,
+  assertRefused,
+  blocks,
+  npmInstall,
+  onAll,
+  runFailing,
+  runLoop,
+  status,
+  watchClients,
+} from "./guide.mjs";
 
-const [INIT, ADD_APP] = blocks("production", "sh");
+const [, ADD_APP] = blocks("production", "sh");
 const [CI, ROLL_BACK, ROOT_KEY, RENEW, REPLACE, ROTATE, UPGRADE, DOWNGRADE, FINISH_UPGRADE, REMOVE] = blocks(
   "second-month",
   "sh",
@@ -21,14 +32,14 @@ const inProject = (commands) => commands.replaceAll(/ (?=\/(etc|root)\/)/g, " $P
 const stepsIn = (printed) => printed.split("The machines have changed")[1].match(/(?<=^ {2}).*/gm);
 
 /** Leaves the new program in the `PATH`, and the new package in the project's folder. */
-async function installRelease(shell, program) {
+async function installRelease(shell, program, init = INIT_ON_ALL) {
   const { paste, write } = shell;
   write("app.js", blocks("node", "js")[0]);
   await paste("npm init --yes");
   await npmInstall(shell, "socket.io@4.8 ./flotilla-socket.io-*.tgz");
   // The machines' caches must lack these.
   await paste("npm install --save-optional ./flotilla-node-*.tgz");
-  await paste(`${INIT.replace("flotilla", program)}${ADD_APP}
+  await paste(`${init.replace("flotilla", program)}${ADD_APP}
     dpkg-deb --raw-extract flotilla/*.deb released; rm flotilla/*.deb
     strip -o released/usr/bin/flotilla ${program}
     sed -i 's/^Version: .*/Version: ${NEWEST_RELEASE}/' released/DEBIAN/control
@@ -36,6 +47,21 @@ async function installRelease(shell, program) {
     echo '${CALM}\nFLOTILLA_ENGINE__PING_INTERVAL=3s\nFLOTILLA_DRAIN_DELAY=3s' >> flotilla/secrets.env`);
   await runLoop(shell, SCP_LOOP, ["is set up", "is set up", "is ready"]);
 }
+
+test("with --shared-state, deploy runs one worker until the upgrade is complete", { skip: obstacle() }, async (t) => {
+  const program = releasedProgram(t, NEWEST_RELEASE);
+  if (!program) return;
+  const shell = openShell(t);
+  await installRelease(shell, program, INIT_ON_ALL.replace("--app-on all", "--shared-state"));
+  const untilWorkers = (count) =>
+    shell.eventually("ssh root@10.0.0.1 flotilla status --json | jq '.workers | length'", RegExp(`^${count}\n$`));
+  await untilWorkers(3);
+  await shell.paste("flotilla init; rm flotilla/*.deb; cp flotilla_*.deb flotilla/");
+  assert.match(await runLoop(shell, "bash flotilla/deploy 10.0.0.1 10.0.0.2", ready(2)), /only one worker runs/);
+  await untilWorkers(1);
+  assert.doesNotMatch(await runLoop(shell, "bash flotilla/deploy"), /only one worker|warning/);
+  await untilWorkers(3);
+});
 
 test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) => {
   const program = releasedProgram(t, NEWEST_RELEASE);

@@ -65,7 +65,7 @@ workers:
   args: []
   # The port of its own HTTP server, if it has pages. The Ingress sends all other paths there.
   port: null
-  # With gateway.placement single: `local` keeps the emits of a standby's timers from clients. Choose `cluster` if standbys take jobs from a queue.
+  # With gateway.placement single, the emits of a standby reach no client. Choose `cluster` if standbys take jobs from a queue.
   standbyEmits: ""
   # PreferSameNode links a worker to a node on its own machine, if there is one. It needs Kubernetes 1.34.
   trafficDistribution: ""

@@ -162,6 +162,7 @@ pub(super) fn start_gateway(
         placement: placement.clone(),
         has_one_process: full.one_process,
         has_admin_ui: config.apps.contains(&App::Admin),
+        is_for_development: full.development.is_some(),
         trial: full.trial().cloned(),
         // A worker at another node would add the hop that direct delivery saves.
         prefers_own_workers: full

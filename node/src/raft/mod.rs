@@ -131,6 +131,15 @@ impl Raft {
         self.shared.view.read_state(read)
     }
 
+    /// The last tenure whose end this node knows, and when the node has learnt of that end.
+    pub(crate) fn ended_tenure(&self) -> Option<(u64, Instant)> {
+        self.shared.view.ended_tenure()
+    }
+
+    pub(crate) fn note_ended_tenure(&self, number: u64) {
+        self.shared.view.note_ended_tenure(number);
+    }
+
     /// The cluster's feature level, as far as this node has applied the log. It never falls.
     pub fn feature_level(&self) -> FeatureLevel {
         self.shared.view.agreed_level().get()

@@ -7,8 +7,8 @@
 //! Read the modules in this order. Each uses only earlier ones, also through methods of [`State`]:
 //!
 //! 1. `change`: the changes that nodes propose, their outcomes, and the feature levels
-//! 2. `nodes`, `sockets`, `sessions`, `once_keys`, `revocations`, `buckets`, `workers`, `callers`,
-//!    `sliced_calls`: the tables
+//! 2. `nodes`, `sockets`, `sessions`, `once_keys`, `revocations`, `buckets`, `tenure`, `workers`,
+//!    `callers`, `sliced_calls`: the tables
 //! 3. `recovery`: detached sockets, and the packets that they miss. `presence`: the users in rooms
 //! 4. `lookup`: read access, and the sockets that a target matches
 //! 5. `apply`: applies a proposal to the tables, and returns its effects
@@ -28,6 +28,7 @@ mod sessions;
 mod sliced_calls;
 mod snapshot;
 mod sockets;
+mod tenure;
 #[cfg(test)]
 mod tests;
 mod workers;
@@ -43,7 +44,7 @@ pub(crate) use change::calls::{CallerLink, CallerUp, Calls};
 pub(crate) use change::copy_data::{CopyData, NewData};
 pub use change::feature_level::FeatureLevel;
 pub use change::id::{InvalidId, Pid, SessionId, SocketId};
-pub(crate) use change::level_three::{Once, SessionEdit, SessionMerge, WorkerStep};
+pub(crate) use change::level_three::{LoadedData, Once, SessionEdit, SessionMerge, WorkerStep};
 pub(crate) use change::log_position::EmptySpan;
 pub(crate) use change::log_position::LogPosition;
 pub(crate) use change::login::{

@@ -14,9 +14,10 @@ use imbl::{OrdMap, Vector};
 use super::buckets::BucketTable;
 use super::change::Owner;
 use super::change::feature_level::FeatureLevel;
-use super::change::level_three::WorkerStep;
+use super::change::level_three::{LoadedData, WorkerStep};
 use super::change::outcome::Outcome;
 use super::nodes::NodeTable;
+use super::tenure::{SINGLE_BUCKET, Tenure};
 
 /// How long the buckets of a worker wait for it after its node has ended.
 pub(super) const RETURN_MS: u64 = 2000;
@@ -29,6 +30,7 @@ pub(super) struct WorkerRow {
     pub(super) name: u64,
     pub(super) application: Box<str>,
     pub(super) program: Box<str>,
+    pub(super) data: Option<LoadedData>,
     pub(super) is_draining: bool,
     /// When it became the link that serves its name.
     pub(super) epoch: u64,
@@ -65,6 +67,7 @@ pub(super) struct WorkerTable {
     pub(super) holders: OrdMap<u64, Holder>,
     /// A bucket whose holder is not in `holders` is free.
     pub(super) buckets: BucketTable,
+    pub(super) tenure: Tenure,
     /// The epoch of the last change of this table.
     pub(super) epoch: u64,
 }
@@ -77,6 +80,18 @@ impl WorkerTable {
     pub(super) fn apply_step(
         &mut self,
         nodes: &NodeTable,
+        link: (Owner, u64),
+        step: WorkerStep,
+        now: Moment,
+    ) -> Outcome {
+        let outcome = self.change_rows(nodes, link, step, now);
+        self.record_tenure(now.level);
+        outcome
+    }
+
+    fn change_rows(
+        &mut self,
+        nodes: &NodeTable,
         (owner, agent): (Owner, u64),
         step: WorkerStep,
         now: Moment,
@@ -84,15 +99,16 @@ impl WorkerTable {
         self.remove_ended(nodes, now);
         let at = self.rows.iter().position(|row| row.owner == owner && row.agent == agent);
         // From feature level 6 on, a link can move to another node. Its keys keep their epochs.
-        if let WorkerStep::Up { name, .. } = step
+        if let WorkerStep::Up { name, ref data, .. } = step
             && let Some(row) =
                 self.rows.iter_mut().find(|row| row.agent == agent && row.name == name)
         {
             row.owner = owner;
+            row.data = row.data.or_else(|| data.as_deref().copied());
             return Outcome::Applied;
         }
         match (step, at) {
-            (WorkerStep::Up { name, application, program }, None) => {
+            (WorkerStep::Up { name, application, program, data }, None) => {
                 if let Some(refusal) = self.refusal(&application, &program) {
                     return refusal;
                 }
@@ -102,6 +118,7 @@ impl WorkerTable {
                     name,
                     application: (*application).into(),
                     program: (*program).into(),
+                    data: data.as_deref().copied(),
                     is_draining: false,
                     epoch: now.epoch,
                 });
@@ -142,7 +159,7 @@ impl WorkerTable {
         if self.buckets.get(bucket).is_some_and(|row| self.holders.contains_key(&row.holder)) {
             return;
         }
-        let names = self.rows.iter().filter(|row| !row.is_draining).map(|row| row.name);
+        let names = self.candidates(bucket).map(|row| row.name);
         let count = |name: u64| self.holders.get(&name).map_or(0, |holder| holder.buckets);
         let chosen = if now.level >= FeatureLevel::SEVENTH {
             self.choose_in_turn(names).map(|name| (name, self.received(name).saturating_add(1)))
@@ -155,6 +172,37 @@ impl WorkerTable {
             self.buckets.give(bucket, name, now.epoch);
             self.holders.entry(name).or_default().buckets = count;
         }
+    }
+
+    fn candidates(&self, bucket: u16) -> impl Iterator<Item = &WorkerRow> {
+        let is_admitted =
+            move |row: &WorkerRow| bucket != SINGLE_BUCKET || self.tenure.admits(row.data);
+        self.rows.iter().filter(move |row| !row.is_draining && is_admitted(row))
+    }
+
+    fn single_holder(&self) -> Option<u64> {
+        let holder = self.buckets.get(SINGLE_BUCKET)?.holder;
+        self.holders.contains_key(&holder).then_some(holder)
+    }
+
+    /// Called after each change that can move the single key. A holder without a link may return.
+    pub(super) fn record_tenure(&mut self, level: FeatureLevel) {
+        if level < FeatureLevel::ELEVENTH {
+            return;
+        }
+        let Some(holder) = self.single_holder() else { return self.tenure.end() };
+        if let Some(row) = self.rows.iter().find(|row| row.name == holder) {
+            self.tenure.offer(row.agent, row.data);
+        }
+    }
+
+    /// Whether this worker has old data, and either holds the single key or has no rival for it.
+    pub(super) fn must_restart(&self, agent: u64) -> bool {
+        let Some(row) = self.rows.iter().find(|row| row.agent == agent) else { return false };
+        let is_chosen = || {
+            self.single_holder() == Some(row.name) || self.candidates(SINGLE_BUCKET).count() == 0
+        };
+        self.tenure.has_ended && !self.tenure.admits(row.data) && is_chosen()
     }
 
     /// Nobody knows whether an unused key returns. So of two buckets, one goes by the buckets in
@@ -238,6 +286,9 @@ impl WorkerTable {
         };
         let name = bucket.map_or(key, |bucket| bucket.holder);
         let row = self.rows.iter().find(|row| row.name == name)?;
+        if key == u64::from(SINGLE_BUCKET) && !self.tenure.admits(row.data) {
+            return None;
+        }
         let epoch = bucket.map(|bucket| bucket.epoch.max(row.epoch));
         nodes.is_alive(row.owner).then_some(KeyPlace { agent: row.agent, epoch })
     }

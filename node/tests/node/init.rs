@@ -7,7 +7,8 @@ use std::process::{Command, Output};
 
 use tempfile::TempDir;
 
-const CLUSTER: [&str; 2] = ["--nodes=10.0.0.1,10.0.0.2,10.0.0.3", "--domain=chat.example.com"];
+const MACHINES: [&str; 2] = ["--nodes=10.0.0.1,10.0.0.2,10.0.0.3", "--domain=chat.example.com"];
+const CLUSTER: [&str; 3] = [MACHINES[0], MACHINES[1], "--app-on=all"];
 /// The line that each folder of 0.1.11 has.
 const COMPATIBILITY: &str = "compatibility = \"0.1.9\"\n";
 
@@ -29,6 +30,12 @@ impl Project {
         let mut command = self.flotilla();
         command.env("FLOTILLA_ENGINE__PATH", "/of-the-shell").arg("init").args(flags);
         stdout(command.output().unwrap())
+    }
+
+    fn refusal(&self, flags: &[&str]) -> String {
+        let output = self.flotilla().arg("init").args(flags).output().unwrap();
+        assert!(!output.status.success(), "{flags:?}");
+        String::from_utf8(output.stderr).unwrap()
     }
 
     fn read(&self, name: &str) -> String {
@@ -385,7 +392,7 @@ fn engine_path_and_addresses_of_ipv6_stay_text() {
     project.init(&[]);
     let engine = "[engine]\npath = \"/it's/$HOME/@PAGES@/\"\n";
     project.write("settings.toml", &(project.read("settings.toml") + engine));
-    project.init(&["--nodes=FD00:0::1, fd00::2,fd00::3", "--domain=no"]);
+    project.init(&["--nodes=FD00:0::1, fd00::2,fd00::3", "--domain=no", "--app-on=all"]);
     assert_has(&project.read("haproxy.cfg"), r"path_beg '/it'\''s/$HOME/@PAGES@/'");
     assert_has(&project.read("haproxy.cfg"), " [fd00::1]:3001 ");
     assert_has(&project.read("prometheus.yml"), "[\"[fd00::1]:4001\", ");
@@ -517,8 +524,8 @@ fn workers_of_an_old_folder_prefer_their_own_node_only_on_request() {
 #[test]
 fn app_on_selects_one_machine_until_a_run_with_all() {
     let (project, reference) = (Project::new(), Project::new());
-    assert_has(&reference.init(&CLUSTER), "add --app-on");
-    let printed = project.init(&[&CLUSTER[..], &["--app-on=10.0.0.2"]].concat());
+    reference.init(&CLUSTER);
+    let printed = project.init(&[&MACHINES[..], &["--app-on=10.0.0.2"]].concat());
     assert_has(&printed, "has no failover");
     assert_has(&printed, "for N in 10.0.0.2 10.0.0.1 10.0.0.3;");
     assert_has(&project.init(&[]), "Changed no file");
@@ -536,13 +543,9 @@ fn app_on_selects_one_machine_until_a_run_with_all() {
 #[test]
 fn app_on_refuses_what_would_lose_the_application() {
     let project = Project::new();
-    let refusal = |flags: &[&str]| {
-        let output = project.flotilla().arg("init").args(flags).output().unwrap();
-        assert!(!output.status.success(), "{flags:?}");
-        String::from_utf8(output.stderr).unwrap()
-    };
+    let refusal = |flags: &[&str]| project.refusal(flags);
     assert_has(&refusal(&["--app-on=10.0.0.1"]), "needs --nodes");
-    project.init(&[&CLUSTER[..], &["--app-on=10.0.0.3"]].concat());
+    project.init(&[&MACHINES[..], &["--app-on=10.0.0.3"]].concat());
     let before = project.files();
     assert_has(&refusal(&["--app-on=10.0.0.4"]), "one of 10.0.0.1, 10.0.0.2, 10.0.0.3");
     assert_has(&refusal(&["--app-on=10.0.0.1,10.0.0.2"]), "one IP address");
@@ -562,19 +565,68 @@ fn app_on_refuses_what_would_lose_the_application() {
 }
 
 #[test]
-fn shared_state_says_what_a_standby_does_not_know() {
+fn shared_state_says_how_a_standby_takes_over() {
     let project = Project::new();
-    assert_has(&project.init(&["--shared-state"]), "does not know");
-    let printed = project.init(&[&CLUSTER[..], &["--app-on=10.0.0.1"]].concat());
+    assert_has(&project.init(&["--shared-state"]), "starts again with the current data");
+    let printed = project.init(&[&MACHINES[..], &["--app-on=10.0.0.1"]].concat());
     assert_has(&printed, "remove `placement`");
     assert!(!project.read("haproxy.cfg").contains("standby"));
+}
+
+#[test]
+fn only_a_new_folder_for_workers_must_say_how_the_application_runs() {
+    let project = Project::new();
+    project.init(&[]);
+    let before = project.files();
+    for flag in ["--app-on all ", "--app-on ADDRESS ", "--shared-state "] {
+        assert_has(&project.refusal(&MACHINES), flag);
+    }
+    assert_eq!(project.files(), before);
+    project.init(&[&MACHINES[..], &["--backend=rust"]].concat());
+    assert_has(&project.refusal(&["--backend=python"]), "say how your application runs");
+    project.init(&["--backend=python", "--app-on=all"]);
+    project.init(&[&MACHINES[..], &["--backend=node"]].concat());
+}
+
+#[test]
+fn folders_of_the_application_are_bound_until_a_flag_empties_them() {
+    let project = Project::new();
+    project.init(&CLUSTER);
+    assert_has(&project.refusal(&["--data=db"]), "--data needs --app-on ADDRESS");
+    project.init(&["--scratch=./logs/"]);
+    project.init(&["--app-on=10.0.0.1", r"--data=db, public\my uploads"]);
+    assert_has(&project.init(&[]), "Changed no file");
+    for line in [
+        "BindPaths=/var/lib/flotilla-app/logs:/opt/flotilla/current/app/logs\n",
+        ":\"/opt/flotilla/current/app/public/my uploads\"\n",
+    ] {
+        assert_has(&project.read("folders.conf"), line);
+    }
+    assert_has(&project.read("folders.sh"), "data_folders=(db 'public/my uploads')\n");
+
+    project.write("app/kuma.db", "");
+    let before = project.files();
+    for (flag, message) in [
+        ("--data=.", "write a relative path"),
+        ("--data=db/../..", "write a relative path"),
+        ("--data=/srv/db", "write a relative path"),
+        ("--data=$HOME", "has the character"),
+        ("--data=kuma.db", "is a file"),
+        ("--scratch=db/cache", "overlap"),
+        ("--app-on=all", "--data needs --app-on ADDRESS"),
+    ] {
+        assert_has(&project.refusal(&[flag]), message);
+    }
+    assert_eq!(project.files(), before);
+    project.init(&["--data=", "--scratch="]);
+    assert!(!project.read("folders.conf").contains("BindPaths"));
 }
 
 #[test]
 fn pages_avoid_standbys() {
     let project = Project::new();
     project.init(&["--shared-state"]);
-    project.init(&CLUSTER);
+    project.init(&MACHINES);
     assert_has(&project.read("haproxy.cfg"), "GET /socket.io/active\n");
 }
 

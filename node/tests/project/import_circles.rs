@@ -19,7 +19,7 @@ const READING_ORDERS: [(&str, &str); 3] = [
     ("raft", "config base network storage apply parcels proposals membership lifecycle open"),
     (
         "state",
-        "change nodes sockets sessions once_keys revocations buckets workers callers sliced_calls recovery presence lookup apply snapshot open",
+        "change nodes sockets sessions once_keys revocations buckets tenure workers callers sliced_calls recovery presence lookup apply snapshot open",
     ),
 ];
 

@@ -200,6 +200,7 @@ class Dispatcher {
       ...abilities,
       namespaces,
       calls: worker.keptCalls.nextHello(),
+      age_ms: worker.takeover.age,
     };
     const checks = worker.settingsCheck.isDue && { checks_settings: true };
     /** @type {Link} */
@@ -428,7 +429,7 @@ class Dispatcher {
     },
     workers: ([, count]) => {
       this.worker.workerCount = Math.max(count, 1);
-      this.worker.standby.workersChanged(count);
+      this.worker.standby.workersChanged();
     },
     request: ([, q, details]) => {
       this.worker.engine.checkHandshake(details, this.localEnd, (verdict) => this.link.send("verdict", q, verdict));
@@ -589,10 +590,11 @@ class Dispatcher {
   /** Gives the clients to other workers. Then the link closes, or lingers until the process exits. */
   handOver() {
     return (this.#handover ??= this.#release().then(() => {
-      const { isExiting, isStopped, options } = this.worker;
+      const { isExiting, isStopped, options, takeover } = this.worker;
       const isReleased = this.link.isOpen && this.state === "released" && !this.#isNodeStopping;
       // With placement, this worker's memory is stale now. With a kept adapter, that adapter carries the calls.
-      if (isReleased && isExiting && isStopped && !this.placement && !options.keepsAdapter) return this.link.linger();
+      const needsLink = takeover.isAwaited || (!this.placement && !options.keepsAdapter);
+      if (isReleased && isExiting && isStopped && needsLink) return this.link.linger();
       this.reportObservables();
       return this.link.close();
     }));
@@ -605,7 +607,7 @@ class Dispatcher {
   /** Whether the exit of the process must wait for an Observable. */
   get delaysExit() {
     const hasTime = performance.now() < this.stoppedAt + this.worker.options.drainTimeout;
-    return this.link.isLingering && this.link.isOpen && this.observables > 0 && hasTime;
+    return this.link.isLingering && this.link.isOpen && !this.placement && this.observables > 0 && hasTime;
   }
 
   async untilExit() {
@@ -649,11 +651,16 @@ class Dispatcher {
       timeLeft -= performance.now() - drainedAt;
     }
     this.link.flush();
-    this.worker.standbyEmits.noteRelease();
+    const { standby, standbyEmits, takeover } = this.worker;
+    const wasActive = standbyEmits.holdsKey || this.#isChosen;
+    standbyEmits.noteRelease();
     this.hasReleased = true;
     await this.#ask("release", "released");
+    if (wasActive && this.worker.isStopped && /** @type {string} */ (this.state) === "released") takeover.noteRelease();
     await this.#until(isQuiet, timeLeft - RELEASE_WAIT_MS);
-    if (this.worker.isStopped) await this.#until(() => this.worker.standby.openRequests === 0, PASS_ON_WAIT_MS);
+    // No shutdown code of a process with old data waits for its requests.
+    const patience = takeover.mayHaveOldData ? Math.max(drainTimeout, PASS_ON_WAIT_MS) : PASS_ON_WAIT_MS;
+    if (this.worker.isStopped && !takeover.isAwaited) await this.#until(() => standby.openRequests === 0, patience);
     cutHandlers.note(this.handles.values());
     cutHandlers.report();
   }

@@ -20,6 +20,11 @@ class Lease {
     this.#expire = expire;
   }
 
+  /** After a pause of the process, this is true before the timer has run. */
+  get hasRunOut() {
+    return performance.now() >= this.#endsAt;
+  }
+
   /** @param {number} ms */
   renew(ms) {
     if (this.#isCancelled) return;

@@ -74,10 +74,10 @@ function gate(worker, effect, target, changes) {
  * @param {SocketHandle} handle
  * @param {Effect} effect
  */
-function reachesHandedOver({ link, worker }, effect) {
+function reachesHandedOver({ dispatcher, link, worker }, effect) {
   // Shutdown code disconnects its own sockets, which must not undo their handover.
-  if (link.isLingering && link.isOpen && effect !== "disconnect") return true;
-  if (worker.isStopped && !worker.link) worker.warnOfLostCall();
+  if (link.isLingering && link.isOpen && !dispatcher.placement && effect !== "disconnect") return true;
+  if (worker.isStopped && (!worker.link || dispatcher.placement)) worker.warnOfLostCall();
   else
     warnNow(
       "handed over",

@@ -83,6 +83,13 @@ function standbyEmits() {
   return value;
 }
 
+function takesOverAtOnce() {
+  const value = variable("FLOTILLA_TAKEOVER");
+  if (value && value !== "restart" && value !== "immediate")
+    throw new Error(`FLOTILLA_TAKEOVER is "${value}". Set it to restart or immediate`);
+  return value === "immediate";
+}
+
 /** @param {import("../index").FlotillaOptions} options */
 function readOptions(options) {
   const {
@@ -145,6 +152,9 @@ function readOptions(options) {
     drainTimeout,
     keepsAdapter: keepsAdapter(),
     standbyEmits: standbyEmits(),
+    takesOverAtOnce: takesOverAtOnce(),
+    /** Only a link tells the placement. Until then, the variables for standbys stand for "single". */
+    expectsStandbys: Boolean(variable("FLOTILLA_STANDBY_EMITS") ?? variable("FLOTILLA_TAKEOVER")),
   };
 }
 

@@ -22,7 +22,10 @@ const exiting = new Set();
 let awaitsHandover = false;
 let hasPatchedExit = false;
 
-const stopAll = () => Promise.all([...workers].map((worker) => worker.stop()));
+async function stopAll() {
+  await Promise.all([...workers].map((worker) => worker.stop()));
+  for (const { takeover } of exiting) takeover.exitIfOld();
+}
 
 const mustDelayExit = () => awaitsHandover || [...exiting].some(({ dispatcher }) => dispatcher?.delaysExit);
 
@@ -47,6 +50,14 @@ function noteSignal() {
 async function onSignal(signal) {
   const isAlone = process.listenerCount(signal) === 0;
   noteSignal();
+  // Nothing can hold the other listeners back any more.
+  for (const worker of isAlone ? [] : workers) {
+    if (!worker.takeover.mayHaveOldData) continue;
+    worker.link?.send("drain");
+    worker.link?.send("release");
+    worker.link?.flushAtExit();
+    worker.takeover.exitIfOld();
+  }
   awaitsHandover = true;
   delayExit();
   // A supervisor repeats the SIGTERM that its whole group has got. That must not end the process either.

@@ -1,17 +1,10 @@
 // With the placement "single", decides whether the broadcasts and changes of this worker reach the cluster.
 "use strict";
 
-const { warnOnce } = require("./warnings");
-
-const STANDBY_EMITS =
-  "This standby has sent an emit or a change to the clients of the active worker. " +
-  "If that comes from its own memory, as in a timer, set FLOTILLA_STANDBY_EMITS=local. " +
-  "If clients must get it, as for jobs from a shared queue, set FLOTILLA_STANDBY_EMITS=cluster";
-
 class StandbyEmits {
   #isSingle = false;
   /** By the last lease. A standby stays one while it has no link. */
-  #isStandby = false;
+  isStandby = false;
   /** Unlike `Worker.hasSingleKey`, stays true while the close handlers of a handover run. */
   #holdsKey = false;
   #worker;
@@ -24,13 +17,17 @@ class StandbyEmits {
   /** @param {import("./link").Welcome} welcome */
   linked({ placement }) {
     this.#isSingle = placement === "single";
-    this.#isStandby &&= this.#isSingle;
+    this.isStandby &&= this.#isSingle;
     this.#holdsKey = false;
+  }
+
+  get holdsKey() {
+    return this.#holdsKey;
   }
 
   noteRole() {
     this.#holdsKey = this.#worker.hasSingleKey;
-    this.#isStandby = this.#isSingle && !this.#holdsKey;
+    this.isStandby = this.#isSingle && !this.#holdsKey;
   }
 
   /** Called before the frame `release`, after which another worker can be active. */
@@ -39,14 +36,14 @@ class StandbyEmits {
   }
 
   get isMuted() {
-    return this.#isStandby && this.#worker.options.standbyEmits === "local";
+    return this.isStandby && this.#worker.options.standbyEmits !== "cluster";
   }
 
   /** A worker that is new, or has released the key, learns its role only from the first lease of its next link. */
   get mustWait() {
     const worker = this.#worker;
     if (this.#holdsKey && worker.link) return false;
-    return this.#isSingle && worker.options.standbyEmits === "local" && !this.#isStandby && !worker.hasSingleKey;
+    return this.#isSingle && worker.options.standbyEmits !== "cluster" && !this.isStandby && !worker.hasSingleKey;
   }
 
   /** @param {number} queued the frames that still wait for a link or a role */
@@ -57,12 +54,6 @@ class StandbyEmits {
       `FlotillaWarning: This worker has stopped, and ${queued} queued emits or changes were not sent, because it was not the active worker. ` +
         "Emit before the close handlers end, and let timers check io.isActive()",
     );
-  }
-
-  noteEmit() {
-    const { options, workerCount } = this.#worker;
-    // The only worker is about to become active.
-    if (this.#isStandby && !options.standbyEmits && workerCount > 1) warnOnce("standby emits", STANDBY_EMITS);
   }
 }
 

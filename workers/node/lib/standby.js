@@ -5,13 +5,14 @@ const { hostname } = require("node:os");
 const { Server: TlsServer } = require("node:tls");
 const { ActivePort, TlsError } = require("./active-port");
 const { ATTEMPT_MS } = require("./questions");
+const { exitAtOnce } = require("./takeover");
 const { clearInterval, delay, performance, setInterval } = require("./timers");
-const { printOnce, warnOnce } = require("./warnings");
+const { warnOnce } = require("./warnings");
 
 /** @import { IncomingMessage } from "node:http" */
 /**
- * @typedef {{ url: string | null, machine: string }} Address of a worker's own port
- * @typedef {{ kind: string, reason: string }} Obstacle why a standby answers itself. Each `kind` gets one warning
+ * @typedef {{ url: string | null, machine: string, stopping?: boolean }} Address of a worker's own port
+ * @typedef {{ kind: string, reason: string }} Obstacle why a standby responds with 503. Each `kind` gets one warning
  * @typedef {ActivePort | Obstacle | "here" | "nobody"} Destination
  */
 
@@ -26,6 +27,8 @@ const ACTIVE_WAIT_MS = 10_000;
 const LINK_WAIT_MS = 2000;
 /** The same for an active worker whose port is closed. It may be about to hand over. */
 const PORT_WAIT_MS = 2000;
+/** The same at a worker that has handed over. A balancer's retry then finds its port closed. */
+const STOPPED_WAIT_MS = 200;
 /** Only a link tells the placement. Requests wait for the first one until this long after the start. */
 const FIRST_LINK_WAIT_MS = 5000;
 const ASK_INTERVAL_MS = 100;
@@ -37,22 +40,15 @@ const NO_ACTIVE_WORKER = {
   kind: "no active worker",
   reason: "no worker says that it is active. Check the nodes and the active worker",
 };
-const SHARED_PORT = {
-  kind: "shared port",
-  reason: "it has no port apart from that of the active worker. Give each worker its own port",
-};
+const SHARED_PORT =
+  "this standby exits, because it shares its port with the active worker, and could not pass requests on. " +
+  "Give each worker its own port, or run one process for each port";
 
 /** @param {string} cause */
 const unreachable = (cause) => ({
   kind: "active worker",
   reason: `it cannot pass a request on to the active worker: ${cause}. ${ADDRESS_FIX}`,
 });
-
-/** @param {number} seconds since the start of the process */
-const oldData = (seconds) =>
-  `This standby takes over from another worker. It loaded its data ${seconds} s ago, at its start, and does not know what the other worker has changed since. ` +
-  "An application that loads saved data at its start should run as one process: use `flotilla init --app-on ADDRESS`. " +
-  "See docs/production.md#an-application-for-one-process";
 
 /** @param {string} host */
 const isLoopback = (host) => host.startsWith("127.") || host === "[::1]";
@@ -68,10 +64,8 @@ class Standby {
   /** Whether the link has brought a lease. Only a node with a quorum gives one. */
   #hasLease = false;
   #leaseEndedAt = -Infinity;
-  #hasSeenOthers = false;
-  /** A lease cannot show that, because the first active worker of a cluster also begins as a standby. */
-  #hasSeenOtherActive = false;
   #hasListened = false;
+  #isRestarting = false;
   /** @type {ActivePort | Obstacle | "here"} */
   #lastActive = NO_ACTIVE_WORKER;
   /** @type {number | undefined} since when `#lastActive` is unconfirmed. All requests share this clock, so an outage has one wait */
@@ -106,18 +100,18 @@ class Standby {
       if (this.#lastActive !== NO_ACTIVE_WORKER) this.#missingSince = undefined;
       this.#doubt();
     }
-    if (this.#worker.hasSingleKey) {
-      if (this.#hasSeenOtherActive) printOnce("takeover", oldData(Math.round(performance.now() / 1000)));
-      return this.#confirm("here");
-    }
+    if (this.#worker.hasSingleKey) return this.#confirm("here");
     if (this.#lastActive === "here") this.#doubt();
     if (this.#missingSince !== undefined && !this.#answersItself) this.#ask();
   }
 
-  /** @param {number} count */
-  workersChanged(count) {
-    this.#hasSeenOthers ||= count > 1;
+  workersChanged() {
     this.#doubt();
+  }
+
+  refuseRequests() {
+    this.#isRestarting = true;
+    this.#tick();
   }
 
   unlinked() {
@@ -132,10 +126,14 @@ class Standby {
     return this.#worker.link?.isLingering === false && (!this.#isSingle || this.#worker.hasSingleKey);
   }
 
+  get hasLeasedKey() {
+    return Boolean(this.#isSingle && this.#worker.hasSingleKey && this.#worker.link?.hasLease);
+  }
+
   get #answersItself() {
-    if (this.#isSingle === undefined)
-      return !this.#worker.isStarted || performance.now() - this.#startedAt > FIRST_LINK_WAIT_MS;
-    return !this.#isSingle || this.#worker.hasSingleKey;
+    if (this.#isSingle !== undefined) return !this.#isSingle || this.hasLeasedKey;
+    const { isStarted, options } = this.#worker;
+    return !isStarted || (!options.expectsStandbys && performance.now() - this.#startedAt > FIRST_LINK_WAIT_MS);
   }
 
   /** @param {IncomingMessage} request */
@@ -154,7 +152,7 @@ class Standby {
     // A worker that has closed its port is about to stop. Standbys wait for the next one.
     if (this.httpServer?.listening) this.#hasListened = true;
     else if (this.#hasListened) return null;
-    return { url: this.#ownUrl(), machine: hostname() };
+    return { url: this.#ownUrl(), machine: hostname(), stopping: this.#worker.isStopped };
   }
 
   #ownUrl() {
@@ -178,7 +176,7 @@ class Standby {
     for (;;) {
       const destination = await this.#find(began);
       if (typeof destination === "string") return destination;
-      if (!(destination instanceof ActivePort)) return this.#fallBack(destination);
+      if (!(destination instanceof ActivePort)) return this.#refuse(destination);
       if (hops >= MAX_HOPS) return "nobody";
       try {
         const socket = await destination.connect();
@@ -186,7 +184,7 @@ class Standby {
         return { server: destination.url, socket };
       } catch (/** @type {any} */ error) {
         if (error instanceof TlsError || !this.#expectsSuccessor(destination, began))
-          return this.#fallBack(unreachable(`${destination.url.origin}: ${error.message || error.code}`));
+          return this.#refuse(unreachable(`${destination.url.origin}: ${error.message || error.code}`));
       }
       await delay(ASK_INTERVAL_MS);
     }
@@ -194,11 +192,11 @@ class Standby {
 
   /**
    * @param {Obstacle} obstacle
-   * @returns {"here"}
+   * @returns {"nobody"}
    */
-  #fallBack({ kind, reason }) {
-    warnOnce(kind, `This standby answers HTTP from its own memory, because ${reason}`);
-    return "here";
+  #refuse({ kind, reason }) {
+    warnOnce(kind, `This worker responds to HTTP requests with 503, because ${reason}`);
+    return "nobody";
   }
 
   /**
@@ -236,16 +234,19 @@ class Standby {
    */
   #withoutAnswer(began) {
     if (this.#answersItself) return "here";
-    if (this.#isSingle === undefined) return undefined;
+    if (this.#isRestarting) return "nobody";
+    if (this.#isSingle === undefined)
+      return performance.now() - this.#startedAt > FIRST_LINK_WAIT_MS ? NO_ACTIVE_WORKER : undefined;
     const waited = performance.now() - Math.min(began, this.#doubt());
     if (!this.#worker.isStarted) {
-      // This worker has just handed over, and can no longer ask who has its clients.
-      const isReplaced = this.#lastActive === "here" && this.#hasSeenOthers && waited < ACTIVE_WAIT_MS;
-      return isReplaced ? "nobody" : this.#lastActive;
+      // This worker has handed over, and can no longer ask who has its clients.
+      if (this.#lastActive !== "here") return this.#lastActive;
+      return performance.now() - began < STOPPED_WAIT_MS ? undefined : "nobody";
     }
     if (this.#hasLease) return waited < ACTIVE_WAIT_MS ? undefined : NO_ACTIVE_WORKER;
     const mayLinkSoon = Math.min(waited, performance.now() - this.#leaseEndedAt) < LINK_WAIT_MS;
-    return mayLinkSoon && waited < ACTIVE_WAIT_MS ? undefined : this.#lastActive;
+    if (mayLinkSoon && waited < ACTIVE_WAIT_MS) return undefined;
+    return this.#lastActive === "here" ? NO_ACTIVE_WORKER : this.#lastActive;
   }
 
   #doubt() {
@@ -257,7 +258,7 @@ class Standby {
     if (this.#lastActive instanceof ActivePort) this.#lastActive.isAbandoned = this.#lastActive !== active;
     this.#lastActive = active;
     this.#missingSince = undefined;
-    this.#settle(() => active);
+    if (active !== "here" || this.hasLeasedKey) this.#settle(() => active);
   }
 
   #tick() {
@@ -271,8 +272,10 @@ class Standby {
     /** @param {(Address | null)[]} values */
     const answer = ([address]) => {
       if (!address) return;
-      this.#hasSeenOtherActive = true;
-      this.#confirm(this.#worker.hasSingleKey ? "here" : this.#read(address));
+      if (this.#worker.hasSingleKey) return;
+      const isShared = address.url !== null && address.url === this.#ownUrl() && address.machine === hostname();
+      if (!isShared) this.#confirm(this.#read(address));
+      else if (!address.stopping) exitAtOnce(1, SHARED_PORT);
     };
     link.send("server_emit", "/", [ACTIVE_EVENT], questions.ask({ answer }, ATTEMPT_MS));
   }
@@ -294,7 +297,6 @@ class Standby {
    */
   #read({ url, machine }) {
     const isNear = machine === hostname();
-    if (isNear && url === this.#ownUrl()) return SHARED_PORT;
     const server = url && URL.canParse(url) ? new URL(url) : undefined;
     if (!server || (!isNear && isLoopback(server.hostname)))
       return unreachable(`it listens on ${url ?? "no TCP port"} of ${machine}`);

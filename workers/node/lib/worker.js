@@ -26,6 +26,7 @@ const { SettingsCheck } = require("./settings-check");
 const { unwatchProcess, watchProcess } = require("./shutdown");
 const { Standby } = require("./standby");
 const { StandbyEmits } = require("./standby-emits");
+const { OLD_DATA, Takeover } = require("./takeover");
 const { delay } = require("./timers");
 const { TWO_SERVERS, forgetUse, hasRival, noteUse } = require("./two-servers");
 const { printNotice, warn, warnNow, warnOnce } = require("./warnings");
@@ -103,6 +104,8 @@ class Worker {
   standby = new Standby(this);
   /** @type {StandbyEmits} */
   standbyEmits = new StandbyEmits(this);
+  /** @type {Takeover} */
+  takeover = new Takeover(this);
   /** @type {unknown} with FLOTILLA_ADAPTER=keep: the argument of `io.adapter()` */
   oldAdapter;
   workerCount = 1;
@@ -291,6 +294,7 @@ class Worker {
         await dispatcher.end();
       }
       if (signal.aborted) return;
+      if (failure.status === OLD_DATA) return this.takeover.restart();
       if (dispatcher?.refusal) throw new Error(dispatcher.refusal);
       if (this.settingsCheck.expectsRestart && !misconfiguration(url, failure, this.options)) {
         failures = 0;
@@ -334,6 +338,7 @@ class Worker {
     this.#resend(welcome);
     this.#welcomed = this.dispatcher;
     this.#usedReserve = undefined;
+    this.takeover.linked(welcome);
     this.standbyEmits.linked(welcome);
     this.#sendBacklog();
     this.fetches.retry();
@@ -429,7 +434,6 @@ class Worker {
   writeEffect(decision, kind, frame, attachments = NO_ATTACHMENTS) {
     // A kept adapter has its own channel, which can separate the two servers.
     if (!this.options.keepsAdapter && !this.allowsUse("calls")) return;
-    this.standbyEmits.noteEmit();
     if (decision === "hold") this.#store(frame, attachments, kind);
     else if (this.link) this.write(frame, attachments, kind);
     else if (!this.jobCalls.send([frame, attachments], () => this.#takeBack(frame, attachments, kind)))

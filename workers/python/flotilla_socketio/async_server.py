@@ -82,6 +82,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
                 lambda: loop.is_closed() or loop.call_soon_threadsafe(self._uplink.stop, True),
                 lambda: self._is_serving and loop.is_running(),
                 lambda: self._uplink.submitted_jobs,
+                self.bridge.nodes.takeover.exit_if_old,
             )
             hold(service)
 

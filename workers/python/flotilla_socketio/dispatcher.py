@@ -88,6 +88,7 @@ class Dispatcher:
         self.touched: set[Socket] = set()
         # By the last frame `lease`.
         self._is_chosen = False
+        self._is_leaving = False
         self._has_let_go = False
         self._is_released_at_stop = False
         # The node counts an event as done while it still waits behind a join. So it must run after the link has ended.
@@ -134,12 +135,11 @@ class Dispatcher:
                 self._bridge.standby.note_lease()
                 if self._bridge.emits.is_muted:
                     self._bridge.confirmations.settle_all(None)
-            case ["workers", count, *_]:
-                self._bridge.standby.note_workers(count)
-                self._bridge.emits.worker_count = count
+            case ["workers", *_]:
+                self._bridge.standby.note_workers()
                 self._bridge.others.receive(frame, self.outbox)
             case ["server_event", _, [event, *_], question, *_] if event == ACTIVE_EVENT and question:
-                self.outbox.send("server_answer", question, [self._bridge.standby.answer()])
+                self.outbox.send("server_answer", question, [self._bridge.standby.answer(self._is_leaving)])
             case ["server_event", *_]:
                 self._bridge.others.receive(frame, self.outbox)
             case ["presence", question, events, *_]:
@@ -539,6 +539,7 @@ class Dispatcher:
 
         A client that never pauses waits only for its events from before the handover.
         """
+        self._is_leaving = True
         if not self.reconnects:
             return True
         if self._last_early_event is None:

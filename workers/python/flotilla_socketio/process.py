@@ -8,12 +8,11 @@ import sys
 from typing import Any, NoReturn
 
 from flotilla_worker import ConfigurationError
+from flotilla_worker.takeover import STARTUP_FAILURE
 
 from .settings import log
 
-# uvicorn and gunicorn do not start a process again that has ended with this code.
-STARTUP_FAILURE = 3
-# These reloaders do the opposite. By the module of each: the variable that marks its child.
+# These reloaders start a process again after `STARTUP_FAILURE`. By the module of each: the variable of its child.
 RELOADERS = {"django.utils.autoreload": "RUN_MAIN", "werkzeug": "WERKZEUG_RUN_MAIN", "bottle": "BOTTLE_CHILD"}
 TWO_SERVERS = (
     "This process has two Socket.IO servers with different handlers, and a cluster runs one application. Run the other "

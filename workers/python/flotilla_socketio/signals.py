@@ -96,6 +96,8 @@ class Service(NamedTuple):
     is_serving: Callable[[], bool]
     # Grows while the worker catches up with a backlog.
     progress: Callable[[], int]
+    # Ends a process whose data may be old, before the application's shutdown code can save that data.
+    exit_if_old: Callable[[], None] = lambda: None
 
     def wait_for_handover(self, sleep: Callable[[float], object], is_wanted: Callable[[], bool] = lambda: True) -> None:
         """Gives up on a worker that hangs."""
@@ -175,6 +177,7 @@ class Hold:
         self._interrupts += number == signal.SIGINT
         if not self._is_over and self._interrupts < 2:
             return self._note(number)
+        self._service.exit_if_old()
         is_first = not self._is_removed and not self._lacks(number)
         self._remove()
         if earlier is signal.SIG_DFL and not self._receivers[number].is_native and can_exit():
@@ -203,6 +206,7 @@ class Hold:
             del pauses[:1]
         self._service.wait_for_handover(patching.sleep, lambda: not self._is_removed)
         if self._received is not None and not self._is_removed:
+            self._service.exit_if_old()
             self._is_over = True
             if (receiver := self._receivers[self._received]).is_native:
                 _sigaction(self._received, receiver.action, None)

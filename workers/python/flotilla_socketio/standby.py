@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flotilla_worker import ConfigurationError
 
+from . import process
 from .active_port import ActivePort, Address, address_in
 
 if TYPE_CHECKING:
@@ -27,6 +28,8 @@ ACTIVE_WAIT = 10
 LINK_WAIT = 2
 # The same for an active worker whose port is closed. It may be about to hand over.
 PORT_WAIT = 2
+# The same at a worker that has handed over. A balancer's retry then finds its port closed.
+STOPPED_WAIT = 0.2
 # Only a link tells the placement. Requests wait for the first one until so many seconds after the start.
 FIRST_LINK_WAIT = 5
 ASK_INTERVAL = 0.1
@@ -49,7 +52,7 @@ class Outcome(enum.Enum):
 
 
 class Obstacle(NamedTuple):
-    """Why a standby cannot pass a request on. Each `kind` gets one warning."""
+    """Why a standby responds with 503. Each `kind` gets one warning."""
 
     kind: str
     reason: str
@@ -58,8 +61,9 @@ class Obstacle(NamedTuple):
 NO_ACTIVE_WORKER = Obstacle(
     "no active worker", "no worker says that it is active. Check the nodes and the active worker"
 )
-SHARED_PORT = Obstacle(
-    "shared port", "it has no port apart from that of the active worker. Give each worker its own port"
+SHARED_PORT = (
+    "this standby exits, because it shares its port with the active worker, and could not pass requests on. Give each "
+    "worker its own port, or run one process for each port, as with gunicorn -w 1"
 )
 WEBSOCKET = Obstacle(
     "own websocket",
@@ -89,7 +93,6 @@ class Standby:
         self._link_host = ""
         # Whether the link has brought a lease. Only a node with a quorum gives one.
         self._has_lease = False
-        self._has_seen_others = False
         self._started_at = self._asked_at = self._confirmed_at = self._lease_ended_at = -math.inf
         self._last_active: Destination = NO_ACTIVE_WORKER
         # Since when `_last_active` is unconfirmed. All requests share this clock, so an outage has one wait.
@@ -112,15 +115,13 @@ class Standby:
             self._doubt()
             self._has_lease = True
         if self._bridge.has_single_key:
-            self._bridge.emits.takeover.note_active()
             return self._confirm(Outcome.HERE)
         if self._last_active is Outcome.HERE:
             self._doubt()
         if self._missing_since < math.inf and not self.answers_itself:
             self._ask()
 
-    def note_workers(self, count: int) -> None:
-        self._has_seen_others |= count > 1
+    def note_workers(self) -> None:
         self._doubt()
         # Another process may have the same address now.
         if isinstance(last := self._last_active, ActivePort):
@@ -140,9 +141,15 @@ class Standby:
 
     @property
     def answers_itself(self) -> bool:
+        nodes = self._bridge.nodes
         if self._is_single is None:
-            return time.monotonic() - self._started_at > FIRST_LINK_WAIT
-        return not self._is_single or self._bridge.has_single_key
+            is_expected = nodes.takeover.expects_standbys and self._bridge.is_started
+            return not is_expected and time.monotonic() - self._started_at > FIRST_LINK_WAIT
+        if not self._is_single:
+            return True
+        # After a pause of the process, the lease has run out before the link has noticed.
+        has_lease = nodes.liveness is not None and time.monotonic() < nodes.liveness.lease_ends_at
+        return has_lease and self._bridge.has_single_key
 
     def is_local(self, method: str, path: str, headers: list[tuple[str, str]]) -> bool:
         """The names of `headers` are in lower case."""
@@ -155,13 +162,14 @@ class Standby:
         is_process_path = not self._local_paths and path.removesuffix("/") in PROCESS_PATHS
         return is_process_path or values.get("user-agent", "").startswith("kube-probe/")
 
-    def answer(self) -> dict[str, str | None] | None:
+    def answer(self, is_stopping: bool) -> dict[str, object] | None:
         """The answer to `ACTIVE_EVENT`."""
         if not self._bridge.has_single_key:
             return None
         self._confirm(Outcome.HERE)
         address = self._own_address()
-        return {"url": str(address) if address else None, "machine": socket.gethostname()}
+        url = str(address) if address else None
+        return {"url": url, "machine": socket.gethostname(), "stopping": is_stopping}
 
     def _own_address(self) -> Address | None:
         if self._given_address:
@@ -195,8 +203,10 @@ class Standby:
                 break
             yield ASK_INTERVAL
         if isinstance(found, Obstacle):
-            self._bridge.warn_once(found.kind, f"this standby answers HTTP from its own memory, because {found.reason}")
-        yield Outcome.NOBODY if found is Outcome.NOBODY else Outcome.HERE
+            self._bridge.warn_once(
+                found.kind, f"this worker responds to HTTP requests with 503, because {found.reason}"
+            )
+        yield Outcome.HERE if found is Outcome.HERE else Outcome.NOBODY
 
     def _expects_successor(self, port: ActivePort, began: float) -> bool:
         """Whether a request waits for another worker, after it has failed to connect."""
@@ -211,7 +221,8 @@ class Standby:
         Requests that wait together share a question.
         """
         last_confirmation, pause = self._confirmed_at, 0.001
-        while self._confirmed_at == last_confirmation:
+        # Only `answers_itself` lets a request stay here, because it checks the lease.
+        while self._confirmed_at == last_confirmation or self._last_active is Outcome.HERE:
             if found := self._without_answer(began):
                 return found
             if self._confirmed_at >= self._asked_at or time.monotonic() - self._asked_at > ASK_INTERVAL:
@@ -224,18 +235,23 @@ class Standby:
         """`None` while the request must wait for the active worker's answer."""
         if self.answers_itself:
             return Outcome.HERE
+        if self._bridge.nodes.takeover.is_restarting:
+            return Outcome.NOBODY
         if self._is_single is None:
-            return None
+            return NO_ACTIVE_WORKER if time.monotonic() - self._started_at > FIRST_LINK_WAIT else None
         self._doubt()
         has_lease, waited = self._has_lease, time.monotonic() - min(began, self._missing_since)
         if self._bridge.has_ended:
-            # This worker has just handed over, and can no longer ask who has its clients.
-            is_replaced = self._last_active is Outcome.HERE and self._has_seen_others and waited < ACTIVE_WAIT
-            return Outcome.NOBODY if is_replaced else self._last_active
+            # This worker has handed over, and can no longer ask who has its clients.
+            if self._last_active is not Outcome.HERE:
+                return self._last_active
+            return None if time.monotonic() - began < STOPPED_WAIT else Outcome.NOBODY
         if has_lease:
             return None if waited < ACTIVE_WAIT else NO_ACTIVE_WORKER
         may_link_soon = min(waited, time.monotonic() - self._lease_ended_at) < LINK_WAIT
-        return None if may_link_soon and waited < ACTIVE_WAIT else self._last_active
+        if may_link_soon and waited < ACTIVE_WAIT:
+            return None
+        return NO_ACTIVE_WORKER if self._last_active is Outcome.HERE else self._last_active
 
     def _doubt(self) -> None:
         if self._missing_since == math.inf:
@@ -251,15 +267,17 @@ class Standby:
         self._bridge.ask_workers(ACTIVE_EVENT, self._note_answer)
 
     def _note_answer(self, answer: dict[str, Any] | None) -> None:
-        if answer:
-            self._bridge.emits.takeover.note_other_active()
-            self._confirm(Outcome.HERE if self._bridge.has_single_key else self._read(answer["url"], answer["machine"]))
+        if not answer or self._bridge.has_single_key:
+            return
+        address = Address.parse(answer["url"])
+        if not (address and address == self._own_address() and answer["machine"] == socket.gethostname()):
+            self._confirm(self._read(answer["url"], answer["machine"]))
+        elif not answer.get("stopping"):
+            process.fail(ConfigurationError(SHARED_PORT))
 
     def _read(self, url: str | None, machine: str) -> Destination:
-        address, is_near = Address.parse(url), machine == socket.gethostname()
-        if is_near and address == self._own_address():
-            return SHARED_PORT
-        if not address or (address.is_loopback and not is_near):
+        address = Address.parse(url)
+        if not address or (address.is_loopback and machine != socket.gethostname()):
             return unreachable(f"it listens on {url or 'no known TCP port'} of {machine}")
         last = self._last_active
         return last if isinstance(last, ActivePort) and last.address == address else ActivePort(address)

@@ -77,7 +77,13 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
             self.bridge.note_start()
         atexit.unregister(self.shutdown)
         atexit.register(self.shutdown)
-        hold(Service(self._exit, lambda: self._is_serving and self.has_run, lambda: self._uplink.submitted_jobs))
+        service = Service(
+            self._exit,
+            lambda: self._is_serving and self.has_run,
+            lambda: self._uplink.submitted_jobs,
+            self.bridge.nodes.takeover.exit_if_old,
+        )
+        hold(service)
         self.eio.start_background_task(self._serve, self.bridge, reason)
 
     def _start_beside_web_server(self, reason: str, apps: list[object]) -> None:

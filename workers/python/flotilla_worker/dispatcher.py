@@ -20,7 +20,6 @@ from .refusals import NodeWarning, send_refusal
 from .settings import log
 from .socket import LinkParts, Socket
 from .standby_emits import StandbyEmits
-from .takeover import Announcements
 
 Handler = Callable[..., object]
 # A client must not be able to call these handlers by sending an event.
@@ -62,7 +61,6 @@ class Dispatcher:
         self._spawn = spawn
         self._on_end = on_end
         self._emits = emits
-        self._announcements = Announcements(emits.takeover, outbox)
         self._confirmations = confirmations
         self._presence, self._members = presence, members
         self._sockets: dict[int, Socket] = {}
@@ -94,15 +92,9 @@ class Dispatcher:
                     socket.connection["remote"] = socket.connection_number not in local
             case ["lease", _, is_active, *_]:
                 self._emits.note_role(is_active is True)
-                self._announcements.receive(frame)
                 if self._emits.is_muted:
                     self._confirmations.settle_all(None)
-            case ["workers", count, *_]:
-                self._emits.worker_count = count
-                self._announcements.receive(frame)
-                self._others.receive(frame, self.outbox)
-            case ["server_event", *_]:
-                self._announcements.receive(frame)
+            case ["workers" | "server_event", *_]:
                 self._others.receive(frame, self.outbox)
             case ["connect", *_]:
                 self._add(Connect.read(frame))

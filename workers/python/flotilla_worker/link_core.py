@@ -155,6 +155,8 @@ class LinkCore:
         self._has_placement = bool(node.welcome.get("placement"))
         self._ended_at = -math.inf
         nodes.placement = node.welcome.get("placement")
+        nodes.takeover.note_link(node.welcome)
+        nodes.liveness = self.liveness
         self._outbox = Outbox(node.welcome["max_message_bytes"], wake, nodes.calls, host.calling_job)
         self._outbox.resend(node.welcome.get("settled"))
         self._backlog = BacklogReport(self._outbox)
@@ -216,6 +218,8 @@ class LinkCore:
             kind = frame[0]
             if kind == "settled":
                 self._outbox.settle(frame[1])
+            elif kind == "lease":
+                self._nodes.takeover.note_role(frame[2:3] == [True])
             elif kind == "fenced":
                 self._nodes.calls.note_fenced()
             elif kind == "move" and self._move is Move.NONE and not self.is_leaving:
@@ -258,7 +262,9 @@ class LinkCore:
             previous = kind
             has_events |= kind == "event"
             self._turn.append(jobs := self._host.submitted_jobs)
-            if kind in ("drained", "released"):
+            if kind == "connect":
+                self._nodes.takeover.note_role(True)
+            elif kind in ("drained", "released"):
                 self._steps.add(kind)
             self._pass_on(self._inbox.popleft())
             # Only the last job counts: a `connect` may first end an older socket, which no other worker would do.
@@ -387,8 +393,14 @@ class LinkCore:
         yield self._for_handlers(next(waits))
         receiver.note_release(self._host.is_stopping)
         yield from self._ask("release", "released")
+        takeover = self._nodes.takeover
+        if self._host.is_stopping:
+            takeover.note_release()
         yield self._for_handlers(next(waits))
-        yield Wait(lambda: not (self._host.is_stopping and receiver.is_passing_on()), PASS_ON_WAIT)
+        if self._host.is_stopping and not takeover.is_awaited:
+            # No shutdown code of a process with old data waits for its requests.
+            patience = max(drain_seconds(), PASS_ON_WAIT) if takeover.may_have_old_data else PASS_ON_WAIT
+            yield Wait(lambda: not receiver.is_passing_on(), patience)
         # If the process lives on, only the handlers of events lose something: their acks.
         receiver.events.cut(self._host.running_handlers if self._host.is_stopping else 0)
         yield Wait(lambda: True, 0)
@@ -396,7 +408,8 @@ class LinkCore:
     @property
     def should_linger(self) -> bool:
         # With placement, the memory of a released worker is stale.
-        return not self._has_placement and self._host.is_exiting and "stopping" not in self._steps
+        needs_link = not self._has_placement or self._nodes.takeover.is_awaited
+        return needs_link and self._host.is_exiting and "stopping" not in self._steps
 
     def linger(self) -> None:
         """Called after the handover. From now on, `wake` must write at once, because the exit can come at any time."""

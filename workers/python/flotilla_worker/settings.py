@@ -9,7 +9,7 @@ import re
 import signal
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 from urllib.parse import urlsplit
 
 from websockets.exceptions import ConnectionClosed, InvalidStatus
@@ -19,6 +19,10 @@ from .namespaces import Namespaces
 from .payload import to_json
 from .preferred_node import find_preferred_url
 from .ready_file import ready_file
+from .takeover import OLD_DATA, Takeover
+
+if TYPE_CHECKING:
+    from .liveness import Liveness
 
 # Equal to the version in pyproject.toml.
 VERSION = "0.2.0"
@@ -70,6 +74,13 @@ def drain_seconds() -> float:
     if not milliseconds.isdecimal():
         raise ConfigurationError("Set FLOTILLA_WORKER_DRAIN_TIMEOUT to a number of milliseconds, such as 5000")
     return int(milliseconds) / 1000
+
+
+def takes_over_at_once() -> bool:
+    choice = os.environ.get("FLOTILLA_TAKEOVER", "").strip()
+    if choice not in ("", "restart", "immediate"):
+        raise ConfigurationError(f"FLOTILLA_TAKEOVER is {choice!r}. Set it to restart or immediate")
+    return choice == "immediate"
 
 
 def is_unsupported(compatibility: str) -> bool:
@@ -124,6 +135,7 @@ class Nodes:
         check_compatibility()
         self.namespaces = namespaces
         self.calls = calls
+        self.takeover = Takeover(takes_over_at_once(), log)
         # Further fields of the hello.
         self.extras: dict[str, object] = {"program": program} if program else {}
         # Takes the frame `settings`, and returns the element of `options`. Only Socket.IO servers have options.
@@ -149,6 +161,8 @@ class Nodes:
         self.lost_link: str | None = None
         # `placement` in the welcome of the present link.
         self.placement: str | None = None
+        # Of the last link.
+        self.liveness: Liveness | None = None
         self._failures = 0
         self._timeouts = 0
         self._was_linked = False
@@ -193,6 +207,7 @@ class Nodes:
             "moves": True,
             "presence": True,
             "sockets_parts": True,
+            **self.takeover.hello(),
             **self.extras,
         }
         if self._preferred:
@@ -233,6 +248,9 @@ class Nodes:
 
     def failed(self, error: BaseException) -> float:
         """Returns the seconds until the next attempt. Raises if all nodes refuse the worker before its first link."""
+        if close_code(error) == OLD_DATA:
+            self.takeover.restart()
+            return NODE_WAIT
         url = self._urls[self._turn]
         node = urlsplit(url).netloc
         fault = misconfiguration(node, error)

@@ -10,13 +10,7 @@ from .kept_calls import KeptCalls
 from .outbox import Outbox
 from .payload import Payload
 from .settings import ConfigurationError
-from .takeover import Takeover
 
-STANDBY_EMITS = (
-    "this standby has sent an emit or a change to the clients of the active worker. If that comes from its own memory, "
-    "as in a timer, set FLOTILLA_STANDBY_EMITS=local. If clients must get it, as for jobs from a shared queue, set "
-    "FLOTILLA_STANDBY_EMITS=cluster"
-)
 UNSENT = (
     "this worker has stopped, and %d queued emits or changes were not sent, because it was not the active worker. "
     "Emit before the disconnect handlers end, and let timers check is_active()"
@@ -34,10 +28,8 @@ class StandbyEmits:
         choice = os.environ.get("FLOTILLA_STANDBY_EMITS", "").strip()
         if choice not in ("", "local", "cluster"):
             raise ConfigurationError(f"FLOTILLA_STANDBY_EMITS is {choice!r}. Set it to local or cluster")
-        self.worker_count = 1
-        self.takeover = Takeover(log)
         self.calls = KeptCalls(log)
-        self._is_local, self._should_warn = choice == "local", not choice
+        self._is_local = choice != "cluster"
         self._log = log
         self._backlog = Backlog(log, self.calls)
         self._outbox: Outbox | None = None
@@ -119,10 +111,6 @@ class StandbyEmits:
 
     def write(self, frame: Payload) -> None:
         with self._lock:
-            # The only worker is about to become active.
-            if self._is_standby and self._should_warn and self.worker_count > 1:
-                self._should_warn = False
-                self._log.warning("%s", STANDBY_EMITS)
             outbox = self._open_outbox()
             # Another thread can close the outbox at any time.
             if not (outbox and outbox.write(frame)) and not self.is_muted:

@@ -1,60 +1,119 @@
-"""With the placement "single", warns once if a standby takes over from another worker. No I/O."""
+"""With the placement "single", keeps a process with old data from serving it, and from saving it at its exit."""
 
+import contextlib
 import logging
+import math
+import os
+import signal
+import sys
+import threading
 import time
+from pathlib import Path
+from typing import Any, NoReturn
 
-from .other_applications import PROBE_EVENT
-from .outbox import Outbox
-from .payload import Frame
-
-# An application imports this package at about the time at which it loads its data. A forked process keeps this time.
-LOADED_AT = time.monotonic()
-OLD_DATA = (
-    "this standby takes over from another worker. It loaded its data %.0f s ago, at its start, and does not know what "
-    "the other worker has changed since. An application that loads saved data at its start should run as one process: "
-    "use `flotilla init --app-on ADDRESS`. See docs/production.md#an-application-for-one-process"
+# The close code for a worker whose turn has come, but whose data is old.
+OLD_DATA = 4410
+# EX_TEMPFAIL of sysexits.h.
+RESTART_CODE = 75
+# uvicorn and gunicorn do not start a process again that has ended with this code, and exit too.
+STARTUP_FAILURE = 3
+# The seconds in which waiting requests get their 503.
+LAST_RESPONSES = 0.15
+RESTART = (
+    "this standby exits, because another worker has served since its start, so its data may be old. Its supervisor "
+    "must start it again. If the application loads nothing at its start, set FLOTILLA_TAKEOVER=immediate"
 )
-ANNOUNCEMENT = [PROBE_EVENT, "active"]
+NO_SHUTDOWN = (
+    "this worker stops without the application's shutdown code, because it is not the active worker, so its data may "
+    "be old"
+)
+
+
+def steady_seconds() -> float:
+    """On Linux, this clock also counts a suspension, and /proc gives the start of a process by it."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME) if sys.platform == "linux" else time.monotonic()
+
+
+def start_of_process() -> float:
+    """By `steady_seconds`. Without /proc, only the CPU time shows what has preceded this import."""
+    with contextlib.suppress(OSError):
+        # The 22nd field, which gVisor leaves at 0. The second field is a name in parentheses.
+        if ticks := int(Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[19]):
+            return ticks / os.sysconf("SC_CLK_TCK")
+    return steady_seconds() - time.process_time()
+
+
+# The process that has loaded the application. The children of a web server with --preload keep both values.
+LOADER_PID = os.getpid()
+STARTED_AT = start_of_process()
+
+
+def exit_at_once(code: int, cause: str, log: logging.Logger) -> NoReturn:
+    """Ends the process from any task or thread, without `finally` blocks and `atexit` functions."""
+    try:
+        log.warning("%s", cause)
+        logging.shutdown()
+        sys.stdout.flush()
+    finally:
+        os._exit(code)
 
 
 class Takeover:
-    """A lease cannot show a takeover, because the first active worker of a cluster also begins as a standby."""
+    """Outlasts the links. Any thread may call it."""
 
-    def __init__(self, log: logging.Logger) -> None:
+    def __init__(self, is_immediate: bool, log: logging.Logger) -> None:
+        # Only a link tells the placement. Until then, the variables for standbys stand for "single".
+        names = ("FLOTILLA_STANDBY_EMITS", "FLOTILLA_TAKEOVER")
+        self.expects_standbys = any(os.environ.get(name, "").strip() for name in names)
+        self.is_restarting = False
+        self._is_immediate = is_immediate
         self._log = log
-        self._has_seen_other_active = False
-        self._has_warned = False
+        # `takeover` of the last welcome.
+        self._kind: str | None = "restart" if self.expects_standbys else None
+        # By the last lease of the present link.
+        self._is_active: bool | None = None
+        self._has_left_as_active = False
 
-    def note_other_active(self) -> None:
-        self._has_seen_other_active = True
+    def hello(self) -> dict[str, int]:
+        return {} if self._is_immediate else {"age_ms": math.ceil((steady_seconds() - STARTED_AT) * 1000)}
 
-    def note_active(self) -> None:
-        if self._has_seen_other_active and not self._has_warned:
-            self._has_warned = True
-            self._log.warning(OLD_DATA, time.monotonic() - LOADED_AT)
+    def note_link(self, welcome: dict[str, Any]) -> None:
+        self._kind = welcome.get("takeover")
+        self._is_active = None
+        self._has_left_as_active = False
 
+    def note_role(self, is_active: bool) -> None:
+        """The active worker loses the key only with its link."""
+        self._is_active = self._is_active or is_active
 
-class Announcements:
-    """Tells the standbys of `flotilla_worker` that another worker is active. One for each link.
+    def note_release(self) -> None:
+        """The node has confirmed the handover of a worker that stops."""
+        self._has_left_as_active = bool(self._is_active)
 
-    The other packages need no announcement: their standbys ask for the active worker's address.
-    """
+    @property
+    def is_awaited(self) -> bool:
+        """Whether the standbys wait for the end of this worker's link, and so for its shutdown code."""
+        return self._kind == "restart" and self._has_left_as_active and not self._is_immediate
 
-    def __init__(self, takeover: Takeover, outbox: Outbox) -> None:
-        self._takeover = takeover
-        self._outbox = outbox
-        self._is_active = False
-        self._is_due = False
+    @property
+    def may_have_old_data(self) -> bool:
+        is_guarded = self._kind == "restart" or (self._kind == "warn" and self._is_active is False)
+        return is_guarded and not self._has_left_as_active and not self._is_immediate
 
-    def receive(self, frame: Frame) -> None:
-        match frame:
-            case ["server_event", _, args, *_] if args == ANNOUNCEMENT:
-                self._takeover.note_other_active()
-            case ["workers", count, *_]:
-                self._is_due = count > 1
-            case ["lease", _, True, *_]:
-                self._is_active = True
-                self._takeover.note_active()
-        if self._is_active and self._is_due:
-            self._is_due = False
-            self._outbox.send("server_emit", "/", ANNOUNCEMENT, 0)
+    def exit_if_old(self) -> None:
+        """Called after the handover of a process that will exit."""
+        if self.may_have_old_data:
+            exit_at_once(0, NO_SHUTDOWN, self._log)
+
+    def restart(self) -> None:
+        self.is_restarting = True
+        threading.Timer(LAST_RESPONSES, self._exit_for_restart).start()
+
+    def _exit_for_restart(self) -> None:
+        if os.getpid() == LOADER_PID:
+            exit_at_once(RESTART_CODE, RESTART, self._log)
+        # The parent would fork its old data again. The first process of a container ignores this signal.
+        if sys.platform != "win32" and os.getppid() == LOADER_PID:
+            with contextlib.suppress(OSError):
+                os.kill(LOADER_PID, signal.SIGKILL)
+        exit_at_once(STARTUP_FAILURE, RESTART, self._log)

@@ -243,6 +243,7 @@ class Worker:
         try:
             self._nodes = Nodes(self._namespaces, self._emits.calls, self._program, self._url, self._key)
             await self._uplink.serve(self._nodes)
+            self._nodes.takeover.exit_if_old()
         finally:
             self._is_serving = False
             self._fetches.end()

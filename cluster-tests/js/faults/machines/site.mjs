@@ -112,7 +112,7 @@ export class Site extends Deployment {
     this.hasRecovery = hasRecovery;
     this.settings = settings;
     const flags = [`--nodes=${ADDRESSES}`, "--domain=chat.example.com", hasRecovery ? "--recovery" : "--no-recovery"];
-    execFileSync(FLOTILLA, ["init", ...flags], { cwd: this.directory });
+    execFileSync(FLOTILLA, ["init", "--app-on=all", ...flags], { cwd: this.directory });
     run("ip link set lo up");
     // Without an address of its own, a bridge takes that of a port, and changes it at a cut.
     run("ip link add switch up address 02:00:00:00:00:01 type bridge");

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import socketio
 
-FILE = Path(os.environ.get("DATA", "/var/lib/flotilla-app"), "goals.json")
+FILE = Path(os.environ.get("DATA", "db"), "goals.json")
 goals = json.loads(FILE.read_text()) if FILE.exists() else []
 
 

@@ -10,7 +10,13 @@ use super::machines::{Machines, Nodes};
 use super::{Backend, InitFlags};
 use crate::program::terminal::Failure;
 
-const DATA: &str = "/var/lib/flotilla-app";
+pub(super) const DATA: &str = "/var/lib/flotilla-app";
+
+pub(super) const CHOICES: &str = "\
+say how your application runs, with one of these flags:
+  --app-on all      it already runs in several processes, as with Redis
+  --app-on ADDRESS  it must run only once: it has its data in files, or timers that write or send
+  --shared-state    it serves from one process's memory, and has its data in a database elsewhere, or none. It gets a failover";
 
 #[derive(Clone, Copy)]
 pub(super) enum AppOn {
@@ -85,7 +91,7 @@ pub(super) fn check_edited_files(folder: &Folder) -> Result<(), Failure> {
 pub(super) fn describe(address: IpAddr, has_standbys: bool) -> String {
     let mut text = format!(
         "The application runs as one process on {address}, and has no failover.\n\
-         Let it keep its data in {DATA}, and back that folder up."
+         The folders of --data and --scratch are kept in {DATA}. Back that folder up."
     );
     if has_standbys {
         text += "\nOnce it runs there, remove `placement` from settings.toml, run init, and deploy \

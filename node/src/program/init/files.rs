@@ -8,6 +8,7 @@ use figment::providers::{Format as _, Toml};
 use regex::{Captures, Regex};
 
 use super::Backend;
+use super::app_folders::FolderNames;
 use super::folder::Folder;
 use super::machines::{Machines, Nodes};
 use crate::config::{FullConfig, Placement};
@@ -98,7 +99,7 @@ pub(super) fn write_cluster(
     machines: &Machines,
     settings: &FullConfig,
 ) -> Result<(), Failure> {
-    let Machines { nodes, domain, app_on } = machines;
+    let Machines { nodes, domain, app_on, folders } = machines;
     // The user adds the key of the certificate, and an application that may contain secrets.
     folder.make_private("")?;
     folder.write(".gitignore", include_str!("templates/gitignore"))?;
@@ -117,8 +118,15 @@ pub(super) fn write_cluster(
     let prometheus = fill(include_str!("templates/prometheus.yml"), &[("TARGETS", &targets)]);
     folder.write("prometheus.yml", &prometheus)?;
     let name = serde_json::to_value(backend)?;
+    let words = |names: &FolderNames| Vec::from_iter(names.iter().map(shell_word)).join(" ");
+    let has_standbys = backend.has_workers() && app_on.is_none() && is_single(settings);
     let values = [
         ("BACKEND", name.as_str().unwrap_or_default()),
+        ("DATA", &words(&folders.data)),
+        ("SCRATCH", &words(&folders.scratch)),
+        ("BIND_PATHS", &folders.bind_paths()),
+        ("HAS_STANDBYS", &has_standbys.to_string()),
+        ("CHECK_PATH", &shell_word(&shell_word(&check_path(settings)))),
         ("DOMAIN", domain),
         ("PREFERS_OWN_NODE", &prefers_own_node(folder).to_string()),
         // If the application cannot start, `deploy` stops before it has changed another machine.
@@ -127,6 +135,11 @@ pub(super) fn write_cluster(
     ];
     if app_on.is_some() {
         folder.write("one-process.sh", include_str!("templates/one-process.sh"))?;
+    }
+    // Emptied files take the last folders away on the machines.
+    if folders.iter().next().is_some() || folder.path("folders.sh").exists() {
+        folder.write("folders.sh", &fill(include_str!("templates/folders.sh"), &values))?;
+        folder.write("folders.conf", &fill(include_str!("templates/folders.conf"), &values))?;
     }
     let scripts = [
         ("install", include_str!("templates/install")),
@@ -214,10 +227,16 @@ fn app_unit(backend: Backend, machines: &Machines, settings: &FullConfig) -> Str
     } else {
         "NODE_ENV=production"
     }];
-    variables.extend(standby_variable(settings));
+    // With this variable, a worker knows of its standby role before its first link.
+    variables.extend(is_single(settings).then_some("FLOTILLA_STANDBY_EMITS=local"));
     // Clients wait while the only process stops or is down.
     variables.extend(app_on.map(|_| "FLOTILLA_WORKER_DRAIN_TIMEOUT=1000"));
-    let restart_seconds = if app_on.is_some() { "1" } else { "3" };
+    let restart_seconds = match app_on {
+        Some(_) => "1",
+        // A standby restarts at each failover.
+        None if is_single(settings) => "0.5",
+        None => "3",
+    };
     let values = [
         ("VARIABLES", &*variables.join(" ")),
         ("WORKER_URLS", &nodes.list_at(6001, ",", |it| format!("ws://{it}"))),
@@ -228,9 +247,13 @@ fn app_unit(backend: Backend, machines: &Machines, settings: &FullConfig) -> Str
     fill(include_str!("templates/flotilla-app.service"), &values)
 }
 
-/// Keeps the timers of a standby from sending its empty state to the clients.
-pub(super) fn standby_variable(settings: &FullConfig) -> Option<&'static str> {
-    (settings.placement == Some(Placement::Single)).then_some("FLOTILLA_STANDBY_EMITS=local")
+fn is_single(settings: &FullConfig) -> bool {
+    settings.placement == Some(Placement::Single)
+}
+
+/// Only the active worker responds with 200 there.
+fn check_path(settings: &FullConfig) -> String {
+    format!("{}/active", settings.base.engine.path.trim_end_matches('/'))
 }
 
 /// These lines change how a deployment spreads the clients, so an `old` file keeps its choice.
@@ -298,11 +321,10 @@ fn page_options(backend: Backend) -> &'static str {
 }
 
 fn standby_options(nodes: &Nodes, settings: &FullConfig) -> String {
-    if settings.placement != Some(Placement::Single) {
+    if !is_single(settings) {
         return String::new();
     }
-    let path = settings.base.engine.path.trim_end_matches('/');
-    let check_path = shell_word(&format!("{path}/active"));
+    let check_path = shell_word(&check_path(settings));
     let loopback = if nodes.are_ipv6() { "[::1]" } else { "127.0.0.1" };
     let values = [("CHECK_PATH", &*check_path), ("LOOPBACK", loopback)];
     fill(include_str!("templates/active-worker.cfg"), &values)

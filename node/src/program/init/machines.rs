@@ -16,6 +16,8 @@ pub(super) struct Machines {
     /// The only machine that runs the application. With `None`, each one does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) app_on: Option<IpAddr>,
+    #[serde(flatten)]
+    pub(super) folders: super::app_folders::AppFolders,
 }
 
 /// At least three different addresses of one family.

@@ -2,6 +2,7 @@
 //!
 //! The scripts in `templates/` must also work with the package of the last release.
 
+mod app_folders;
 mod app_machine;
 mod files;
 mod folder;
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::terminal::{Failure, print_notices};
 use crate::config::{FullConfig, Placement, SETTINGS_OF_INIT, SettingsReport};
+use app_folders::{AppFolders, FolderNames};
 use app_machine::AppOn;
 use files::{MERGED_SETTINGS, SECRETS, SETTINGS, SettingsChoices};
 use folder::Folder;
@@ -37,7 +39,7 @@ pub(super) struct InitFlags {
     #[arg(long, conflicts_with = "no_recovery")]
     recovery: bool,
 
-    /// Give all clients to one worker, and keep the others as standbys. Not for an application that loads saved data at its start
+    /// Give all clients to one worker, and keep the others as standbys. For an application that serves from memory, and has no data in files
     #[arg(long)]
     shared_state: bool,
 
@@ -54,10 +56,18 @@ pub(super) struct InitFlags {
     #[arg(help_heading = "For production")]
     domain: Option<String>,
 
-    /// Run the application as one process, on this machine of --nodes. `all` runs it on each machine again
+    /// Run the application as one process, on this machine of --nodes. `all` runs it on each machine
     #[arg(long, value_name = "ADDRESS", conflicts_with = "shared_state")]
     #[arg(help_heading = "For production")]
     app_on: Option<AppOn>,
+
+    /// The application's folders with data, such as db,uploads. They outlast deployments. Needs --app-on ADDRESS
+    #[arg(long, value_name = "FOLDERS", help_heading = "For production")]
+    data: Option<FolderNames>,
+
+    /// The application's folders with logs and caches. Each machine has its own
+    #[arg(long, value_name = "FOLDERS", help_heading = "For production")]
+    scratch: Option<FolderNames>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize, clap::ValueEnum)]
@@ -87,6 +97,9 @@ pub(super) fn init(flags: InitFlags) -> Result<(), Failure> {
         return Err(usage("--shared-state is for workers in Node.js or Python; leave it out"));
     }
     let machines = choose_machines(&flags, backend, folder.record.machines.as_ref())?;
+    if machines.is_some() && backend.has_workers() && !has_run_choice(&flags, &folder)? {
+        return Err(usage(app_machine::CHOICES));
+    }
     let settings = write_and_record_settings(&mut folder, &flags, backend)?;
     let before = std::mem::replace(&mut folder.record.machines, machines.clone());
     let written = machines
@@ -129,6 +142,16 @@ fn write_and_record_settings(
     Ok(settings)
 }
 
+/// Whether this run or an earlier one says how the application runs in production.
+fn has_run_choice(flags: &InitFlags, folder: &Folder) -> Result<bool, Failure> {
+    let has_workers = folder.record.machines.is_some() && folder.record.backend.has_workers();
+    if has_workers || flags.app_on.is_some() || flags.shared_state {
+        return Ok(true);
+    }
+    let path = folder.path(SETTINGS);
+    Ok(path.exists() && FullConfig::of_file(&path)?.placement == Some(Placement::Single))
+}
+
 /// A flag that is left out keeps the value of the last run.
 fn choose_machines(
     flags: &InitFlags,
@@ -137,7 +160,14 @@ fn choose_machines(
 ) -> Result<Option<Machines>, Failure> {
     let nodes = flags.nodes.clone().or_else(|| last.map(|it| it.nodes.clone()));
     let domain = flags.domain.clone().or_else(|| last.map(|it| it.domain.clone()));
+    let names_folders = flags.data.is_some() || flags.scratch.is_some();
     match (nodes, domain) {
+        _ if names_folders && !backend.has_workers() => {
+            Err(usage("--data and --scratch are for workers in Node.js or Python; leave them out"))
+        }
+        (None, None) if names_folders => Err(usage(
+            "--data and --scratch need --nodes and --domain. In development, all folders are writable",
+        )),
         (None, None) if flags.app_on.is_some() => Err(usage(
             "--app-on needs --nodes and --domain. In development, start your application only once",
         )),
@@ -150,7 +180,10 @@ fn choose_machines(
         (Some(nodes), Some(domain)) => {
             let app_on =
                 app_machine::choose(flags, backend, &nodes, last).map_err(|it| usage(&it))?;
-            Ok(Some(Machines { nodes, domain, app_on }))
+            let last = last.filter(|_| backend.has_workers()).map(|it| it.folders.clone());
+            let folders = AppFolders::choose(flags, last.unwrap_or_default(), app_on.is_some())
+                .map_err(|it| usage(&it))?;
+            Ok(Some(Machines { nodes, domain, app_on, folders }))
         }
     }
 }

@@ -22,15 +22,9 @@ Recovery is off, so a client that reconnects gets a new socket, and misses the e
 
 const TURN_ON: &str = "To turn it on, check your code with docs/checklist.md, and add --recovery.";
 
-const SHARED_STATE: &str = "\
-Workers share no memory. Each runs your timers and feeds, and each machine has its own files.
-If your application was written for one process, start it only once: in production, add --app-on.
-For standbys with --shared-state, or for several workers, read docs/checklist.md.";
-
 const STANDBYS: &str = "\
-A standby starts long before it takes over, and has the files of its own machine. So it does not know
-what the active worker has saved. If your application loads saved data at its start, a standby serves
-and saves old data. Start such an application only once: in production, add --app-on.";
+One worker serves. When it stops or fails, a standby exits and starts again with the current data.
+Each machine has its own files, so keep that data in a database elsewhere: docs/worker-placement.md.";
 
 /// Returns paragraphs. `before` has the machines of the last run.
 pub(super) fn describe(
@@ -96,8 +90,7 @@ fn workers(folder: &Folder, settings: &FullConfig) -> Option<String> {
     match folder.record.machines.as_ref().and_then(|it| it.app_on) {
         _ if !folder.record.backend.has_workers() => None,
         Some(address) => Some(app_machine::describe(address, has_standbys)),
-        None if has_standbys => Some(STANDBYS.to_owned()),
-        None => settings.placement.is_none().then(|| SHARED_STATE.to_owned()),
+        None => has_standbys.then(|| STANDBYS.to_owned()),
     }
 }
 
@@ -129,9 +122,6 @@ fn development(folder: &Folder, settings: &FullConfig) -> String {
     );
     if backend == Backend::Node {
         text += "\nIf you installed Flotilla with npm, put npx before it.";
-    }
-    if let Some(variable) = files::standby_variable(settings) {
-        text += &format!("\nGive your application the variable {variable}.");
     }
     text
 }

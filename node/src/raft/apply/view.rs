@@ -9,6 +9,8 @@ use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use tokio::time::Instant;
+
 use crate::raft::base::agreed_level::AgreedLevel;
 use crate::state::State;
 
@@ -29,13 +31,24 @@ pub(crate) struct SharedState {
 struct StateAndCopy {
     state: State,
     copy: Option<Arc<State>>,
+    /// See [`SharedState::ended_tenure`].
+    ended_tenure: Option<(u64, Instant)>,
+}
+
+impl StateAndCopy {
+    fn note_ended_tenure(&mut self, number: u64) {
+        if self.ended_tenure.is_none_or(|(known, _)| known < number) {
+            self.ended_tenure = Some((number, Instant::now()));
+        }
+    }
 }
 
 impl SharedState {
     pub(crate) fn new(state: State) -> Self {
         let index = AtomicU64::new(state.index());
         let agreed_level = AgreedLevel::new(state.feature_level());
-        Self { inner: Mutex::new(StateAndCopy { state, copy: None }), index, agreed_level }
+        let inner = Mutex::new(StateAndCopy { state, copy: None, ended_tenure: None });
+        Self { inner, index, agreed_level }
     }
 
     /// The current state. Waits at most for the entry that is being applied, and never for one
@@ -59,6 +72,15 @@ impl SharedState {
         &self.agreed_level
     }
 
+    /// The last tenure whose end this node knows, and when the node has learnt of that end.
+    pub(crate) fn ended_tenure(&self) -> Option<(u64, Instant)> {
+        self.lock().ended_tenure
+    }
+
+    pub(crate) fn note_ended_tenure(&self, number: u64) {
+        self.lock().note_ended_tenure(number);
+    }
+
     /// Changes the state. Only the apply task may call this.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut inner = self.lock();
@@ -67,6 +89,10 @@ impl SharedState {
         self.index.store(inner.state.index(), Ordering::Release);
         if inner.state.feature_level() != self.agreed_level.get() {
             self.agreed_level.set(inner.state.feature_level());
+        }
+        let tenure = inner.state.tenure();
+        if tenure.has_ended {
+            inner.note_ended_tenure(tenure.number);
         }
         changed
     }

@@ -15,6 +15,7 @@ impl State {
             let now = self.moment(context);
             self.workers.place(&self.nodes, bucket, now);
         }
+        self.workers.record_tenure(self.feature_level);
         if records_uses {
             self.workers.buckets.add_user(bucket, context.owner, |user| self.nodes.is_alive(user));
         }

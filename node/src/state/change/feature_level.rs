@@ -75,7 +75,8 @@ impl FeatureLevel {
     pub(crate) const TENTH: Self = Self(10);
 
     /// Adds snapshots of format 14. A session filter can accept both forms of a numeric user.
-    /// `WorkerStep::Up` names a program, and `SocketUp` the parent of its namespace.
+    /// `WorkerStep::Up` names a program and the age of the worker's data, and the state records
+    /// tenures. `SocketUp` names the parent of its namespace.
     ///
     /// Adds `CallerUp`, `Calls` and `NewData::Last`: the calls of a worker outlive its link.
     pub(crate) const ELEVENTH: Self = Self(11);

@@ -263,6 +263,15 @@ impl State {
         Some(KeyPlace { epoch, ..place })
     }
 
+    pub(crate) fn tenure(&self) -> super::tenure::Tenure {
+        self.workers.tenure
+    }
+
+    /// Whether this agent's worker should serve next, but must first load its data again.
+    pub(crate) fn must_restart(&self, agent: u64) -> bool {
+        self.workers.must_restart(agent)
+    }
+
     /// Why a new worker would not be listed now.
     pub(crate) fn refusal_of_worker(&self, application: &str, program: &str) -> Option<Outcome> {
         self.workers.refusal(application, program)

@@ -7,6 +7,8 @@ use crate::state::State;
 use crate::state::buckets::Bucket;
 use crate::state::callers::Caller;
 use crate::state::change::Owner;
+use crate::state::change::level_three::LoadedData;
+use crate::state::tenure::Tenure;
 use crate::state::workers::{Holder, WorkerRow};
 
 impl State {
@@ -26,6 +28,8 @@ impl State {
             name: row.name,
             application: row.application.to_string(),
             program: row.program.to_string(),
+            process: row.data.map(|data| data.process),
+            after_tenure: row.data.map_or(0, |data| data.after_tenure),
             is_draining: row.is_draining,
             epoch: row.epoch,
         });
@@ -44,7 +48,9 @@ impl State {
             let &Caller { link, agent, incarnation, applied, outdated, ended_ms } = row;
             proto::Caller { process, link, agent, incarnation, applied, outdated, ended_ms }
         });
+        let Tenure { number, agent, process, has_ended } = self.workers.tenure;
         proto::Snapshot {
+            tenure: (number > 0).then_some(proto::Tenure { number, agent, process, has_ended }),
             callers: callers.collect(),
             workers: workers.collect(),
             holders: holders.collect(),
@@ -72,6 +78,9 @@ impl State {
                 name: row.name,
                 application: row.application.as_str().into(),
                 program: row.program.as_str().into(),
+                data: row
+                    .process
+                    .map(|process| LoadedData { process, after_tenure: row.after_tenure }),
                 is_draining: row.is_draining,
                 epoch: row.epoch,
             });
@@ -85,6 +94,9 @@ impl State {
             let row = Caller { link, agent, incarnation, applied, outdated, ended_ms };
             self.callers.insert(process, row);
         }
+        let proto::Tenure { number, agent, process, has_ended } =
+            snapshot.tenure.unwrap_or_default();
+        self.workers.tenure = Tenure { number, agent, process, has_ended };
         self.workers.epoch = snapshot.worker_epoch;
         for row in &snapshot.buckets {
             let bucket = row.bucket.try_into().map_err(|_| "a bucket is out of range")?;

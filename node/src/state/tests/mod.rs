@@ -14,6 +14,7 @@ mod recovery;
 mod rights;
 mod selection;
 mod slices;
+mod tenure;
 
 use bytestring::ByteString;
 use serde_json::json;

@@ -12,7 +12,7 @@ impl Log {
             1,
             START_MS,
             name,
-            WorkerStep::Up { name, application: "chat".into(), program: "".into() },
+            WorkerStep::Up { name, application: "chat".into(), program: "".into(), data: None },
         );
     }
 

@@ -36,6 +36,7 @@
 //! | `disconnect` before `connection` | `server_hooks.rs` starts the wait, `routing/end_order.rs` decides, `awaited_ends.rs` asks | `end_queries.rs`, `agent_claims.rs` |
 //! | the order of a worker's emits | | `incoming.rs`, `cores/action_order.rs` |
 //! | calls that outlive their link | | `numbered_calls.rs`, `repeated_calls.rs` |
+//! | a standby with old data | | `takeover.rs` |
 //! | a removal without a quorum | | `worker_commands.rs`, `waiting_removals.rs` |
 //! | the copy of `socket.data` that outlives a node | | `data_with_rooms.rs` |
 //! | why an event was dropped | `dropped_events.rs` | |
@@ -179,6 +180,8 @@ pub(crate) struct NodeDetails {
     pub(crate) has_one_process: bool,
     /// Whether the admin UI has taken its namespace.
     pub(crate) has_admin_ui: bool,
+    /// Whether the node belongs to `flotilla dev` or `flotilla try`.
+    pub(crate) is_for_development: bool,
     /// Set if the node belongs to `flotilla try`.
     pub(crate) trial: Option<TrialOptions>,
     /// The setting `gateway.prefer_own_workers`.

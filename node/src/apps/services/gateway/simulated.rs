@@ -39,6 +39,7 @@ impl SimulatedGateway {
         let config = GatewayConfig::default();
         let node = NodeDetails {
             has_admin_ui: false,
+            is_for_development: false,
             trial: None,
             name: "simulated".to_owned(),
             address: config.address,

@@ -77,8 +77,8 @@ place_app() {
     fi
     # After a failed move, systemd must not keep starting the application here.
     if is_moving && [[ ! -e $app_unit ]]; then trap 'remove_app; rm -rf "$stage"' EXIT; fi
-    # The scripts of 0.1.11 write this file, which keeps the unit from starting.
-    rm -f $app_unit.d/other-machine.conf
+    # The scripts of 0.1.11 write the first file. Both keep the unit from starting.
+    rm -f $app_unit.d/other-machine.conf "$app_paused"
     replace_app app.env flotilla-app.service
     trap 'rm -rf "$stage"' EXIT
 }
@@ -87,6 +87,5 @@ place_app() {
 wait_for_first_worker() {
     if $had_cluster || ! $is_complete || [[ -n $installed_on ]] || ! responds "$app_on" /healthz; then return 0; fi
     within "$patience" workers_are 'length > 0' ||
-        fail "the application is no worker after $patience s. Does start load Flotilla's package?" \
-            "See journalctl -u flotilla-app on $app_on"
+        fail "the application is no worker after $patience s. $start_advice on $app_on"
 }

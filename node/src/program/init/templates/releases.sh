@@ -10,6 +10,13 @@
 good=/opt/flotilla/good
 previous=/opt/flotilla/previous
 app_files=(/etc/flotilla/app.env /etc/systemd/system/flotilla-app.service)
+# While this file exists, a release is installed but not started. `deploy` writes and removes it.
+app_paused=/etc/flotilla/app-paused
+app_folders=()
+# shellcheck source=/dev/null
+[[ ! -e folders.sh ]] || source ./folders.sh
+start_advice="Does start load Flotilla's package? If the application writes to its own folder, name those folders with \
+flotilla init --data for data, or --scratch for logs and caches. See journalctl -u flotilla-app"
 # These lines belong to the cluster, not to a release. A rollback must not restore a revoked key or a removed machine.
 cluster_lines='^(Environment=)?FLOTILLA_(PUSH_)?(KEY|URL)=|^Environment=FORWARDED_ALLOW_IPS='
 
@@ -75,17 +82,17 @@ keep_release() {
 
 # Builds the application in a folder of its own, beside the running one. An unchanged application is built only once.
 build_release() {
-    local hash parts=(start)
+    local hash parts=(start) sources=(--anchored --no-wildcards "${app_folders[@]/#/--exclude=app/./}" app/.)
     [[ $backend != rust ]] || parts=(program)
     mkdir -p app
     if has_workers; then check_application; fi
-    hash=$(tar --create --sort=name --mtime=@0 --owner=0 --group=0 app/. "${parts[@]}" | sha256sum)
+    hash=$(tar --create --sort=name --mtime=@0 --owner=0 --group=0 "${sources[@]}" "${parts[@]}" | sha256sum)
     release=/opt/flotilla/releases/${FETCHED_RELEASE:-$backend-${hash:0:16}}
     [[ ! -e $release/.built ]] || return 0
     rm -rf "$release"
     install -d /opt/flotilla/releases
     install -d -m 700 "$release"
-    cp -R --preserve=timestamps app/. "$release/app"
+    tar --create "${sources[@]}" | tar --extract --no-same-owner --no-same-permissions --warning=none --directory "$release"
     install -m 755 "${parts[@]}" "$release/"
     if [[ $backend == rust ]]; then
         chmod -R a+rX,go-w "$release"
@@ -223,13 +230,15 @@ wait_for_worker() {
 
 # Fails if the application does not become a worker: start_app RELEASE VARIABLES_FILE UNIT_FILE
 start_app() {
+    [[ ! -e folders.sh ]] || prepare_folders "$1"
     { [[ $2 == "${app_files[0]}" ]] || install -m 600 "$2" "${app_files[0]}"; } &&
         install -m 644 "$3" "${app_files[1]}" &&
         prefer_own_node &&
         systemctl daemon-reload &&
-        systemctl enable flotilla-app &&
         systemctl stop flotilla-app &&
-        ln -sfT "$1" /opt/flotilla/current &&
+        ln -sfT "$1" /opt/flotilla/current || return
+    [[ ! -e $app_paused ]] || return 0
+    systemctl enable flotilla-app &&
         systemctl start flotilla-app &&
         { ! $is_complete || wait_for_worker; }
 }
@@ -241,11 +250,12 @@ replace_app() {
     if start_app "$release" "$@"; then
         $is_complete || return 0
         record_good_release
-        within 5 listens 3000 || say "warning: the application does not listen at $address on port 3000, so HAProxy sends it no pages" >&2
+        [[ -e $app_paused ]] || within 5 listens 3000 ||
+            say "warning: the application does not listen at $address on port 3000, so HAProxy sends it no pages" >&2
         return 0
     fi
     local waited=$((SECONDS - began < patience ? SECONDS - began : patience))
-    say "the application is no worker after $waited s. Does start load Flotilla's package? See journalctl -u flotilla-app" >&2
+    say "the application is no worker after $waited s. $start_advice" >&2
     is_release $good/release || exit 1
     # With --app-only, a new key may be the fault. Otherwise, the node may no longer accept the old one.
     if [[ $task == --app-only ]]; then cp $good/{app.env,flotilla-app.service} "$stage/"; else stage_record $good; fi

@@ -11,7 +11,7 @@ use super::presence::{step_from_wire, step_to_wire};
 use crate::socketio::Payload;
 use crate::state::{
     AddressedNotice, CallKey, CallerLink, CallerUp, Calls, Change, CopyData, EmptySpan,
-    FeatureLevel, LogPosition, Login, NewData, NodeUp, Once, Packet, PatchPiece, Pid,
+    FeatureLevel, LoadedData, LogPosition, Login, NewData, NodeUp, Once, Packet, PatchPiece, Pid,
     ReconnectMode, RecoveryTerms, Revoke, RevokedLogin, SessionEdit, SessionFilter, SessionId,
     SessionMerge, SocketClaim, SocketId, SocketUp, Target, TextPatch, Ticket, TokenLogin,
     WorkerStep,
@@ -138,7 +138,9 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
         }),
         Change::Worker { agent, step } => {
             let step = match step {
-                WorkerStep::Up { name, application, program } => Step::Up(proto::WorkerUp {
+                WorkerStep::Up { name, application, program, data } => Step::Up(proto::WorkerUp {
+                    process: data.as_ref().map(|data| data.process),
+                    after_tenure: data.as_ref().map_or(0, |data| data.after_tenure),
                     name: *name,
                     application: text_to_wire(application),
                     program: text_to_wire(program),
@@ -408,6 +410,9 @@ fn worker_from_wire(worker: proto::WorkerChange) -> Result<Change, WireError> {
             name: up.name,
             application: text(up.application)?,
             program: text(up.program)?,
+            data: up
+                .process
+                .map(|process| Box::new(LoadedData { process, after_tenure: up.after_tenure })),
         },
         Step::Draining(proto::WorkerDraining {}) => WorkerStep::Draining,
         Step::Gone(proto::WorkerGone { may_return }) => WorkerStep::Gone { may_return },
@@ -607,6 +612,7 @@ pub(super) mod tests {
                 name: u64::MAX,
                 application: "chat".into(),
                 program: "app.js".into(),
+                data: Some(Box::new(LoadedData { process: u64::MAX, after_tenure: u64::MAX })),
             }),
             worker(WorkerStep::Draining),
             worker(WorkerStep::Gone { may_return: true }),

@@ -86,7 +86,8 @@ fn variable_bytes(change: &Change) -> usize {
                 + merge.edit.remove.iter().map(|key| field(key.len())).sum::<usize>()
         }
         Change::Worker { step: WorkerStep::Up { application, program, .. }, .. } => {
-            text(application) + text(program)
+            // `process` and `after_tenure` take up to 20 bytes.
+            text(application) + text(program) + 20
         }
         Change::Ticket(ticket) => ticket.to_wire().encoded_len(),
         // A varint of 16 bits takes up to three bytes.

@@ -46,7 +46,7 @@ impl Gateway {
                         uses.asked.remove(&bucket);
                     }
                 }
-                _ = reports.tick(), if self.has_many_keys() => {
+                _ = reports.tick(), if self.node.placement.is_some() => {
                     unlisted = self.report_uses(&mut uses);
                 }
             }
@@ -70,10 +70,18 @@ impl Gateway {
     /// Releases the buckets without connections. Returns the buckets to ask for.
     fn report_uses(&self, uses: &mut BucketUses) -> Vec<u16> {
         let raft = self.io.cluster().raft();
-        let state = raft.view();
-        if !self.has_many_keys() || raft.lease_left().is_zero() {
+        if raft.lease_left().is_zero() {
             return Vec::new();
         }
+        if !self.has_many_keys() {
+            // Only a change ends the tenure of a worker that was lost with its node.
+            let is_vacant = raft.read_state(|state| {
+                let tenure = state.tenure();
+                tenure.number > 0 && !tenure.has_ended && state.place_of(SINGLE_KEY).is_none()
+            });
+            return is_vacant.then(|| bucket_of(SINGLE_KEY)).into_iter().collect();
+        }
+        let state = raft.view();
         let changes = self.route(|router, _| router.bucket_counts.take_changes());
         let UseReport { unlisted, unused } = uses.report(&state, changes);
         let frees_unused = raft.allows_expiry();

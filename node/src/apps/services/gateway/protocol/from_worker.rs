@@ -92,6 +92,12 @@ pub(crate) struct Hello {
     /// Set if the worker can number its calls.
     #[serde(default)]
     pub(crate) calls: Option<CallsHello>,
+    /// The time since the worker's process has started, unless it loads no data at its start.
+    #[serde(default)]
+    pub(crate) age_ms: Option<u64>,
+    /// When the worker has measured that age, by this node's clock.
+    #[serde(skip, default = "tokio::time::Instant::now")]
+    pub(crate) sent_at: tokio::time::Instant,
 }
 
 #[derive(Debug, Deserialize)]

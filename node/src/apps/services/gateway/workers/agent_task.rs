@@ -152,6 +152,10 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
         Err(end) => {
             if has_left {
                 info!(worker = agent.link.hello.name, "worker has left");
+            } else if end == StreamEnd::OldData {
+                info!(worker = agent.link.hello.name, "standby restarts to load the current data");
+                // A standby has no lease to wait for, and its name must not keep the key.
+                agent.listing.unlist(&agent.link, true);
             } else {
                 warn!(worker = agent.link.hello.name, reason = %end, "worker is lost");
             }
@@ -207,6 +211,7 @@ impl Gateway {
             "compatibility": "0.1.9",
             "presence": node.notifies_workers,
             "placement": node.placement.as_ref().map(Placement::kind),
+            "takeover": self.takeover(),
             "settings": node.settings,
             "silence_ms": (node.lease + self.stall_grace() + SILENCE_MARGIN).as_millis() as u64,
             "incarnation": incarnation_token(self.io.cluster().raft()),

@@ -34,6 +34,7 @@ mod requests;
 mod room_changes;
 mod server_events;
 mod steady_time;
+mod takeover;
 mod used_namespace;
 mod waiting_removals;
 mod warnings;

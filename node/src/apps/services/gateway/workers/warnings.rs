@@ -17,6 +17,7 @@ pub(super) mod code {
     pub(in super::super) const CALLS_LOST: &str = "CallsLost";
     pub(in super::super) const WORKER_BUSY: &str = "WorkerBusy";
     pub(in super::super) const FILTER_TYPE: &str = "FilterType";
+    pub(in super::super) const OLD_DATA: &str = "OldData";
 }
 
 /// What the worker must end or undo after a warning.

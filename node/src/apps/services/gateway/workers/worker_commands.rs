@@ -158,6 +158,7 @@ impl WorkerAgent {
                 link.phase.begin(LinkStep::Draining, channels.routers.withdraw_offers())
             }
             Some(WorkerCommand::Release) => {
+                link.end_tenure();
                 listing.unlist(link, true);
                 channels.pass_to_all(link, frame);
                 link.phase.begin(LinkStep::Releasing, channels.routers.withdraw_offers())

@@ -37,6 +37,10 @@ const MAX_NAME_BYTES: usize = 64;
 /// How long a worker may take from its TCP connection to its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The time that a worker needs for its hello, after the upgrade. A later hello may have been
+/// delayed on its way, which must not make the process look younger.
+const HELLO_DELAY: Duration = Duration::from_millis(25);
+
 /// How many streams may be open without having sent a hello.
 const MAX_OPENING: usize = 256;
 
@@ -57,6 +61,7 @@ impl Gateway {
                 permits: permits.clone(),
                 permit: None,
                 is_death_check: false,
+                upgraded_at: Instant::now(),
                 warnings: warnings.clone(),
             };
             self.io.cluster().spawn(handshake.serve(stream, admission));
@@ -73,6 +78,7 @@ impl Gateway {
             permits,
             permit: None,
             is_death_check: false,
+            upgraded_at: Instant::now(),
             warnings: Arc::default(),
         };
         if let Ok((stream, Some(hello))) = handshake.upgrade(Either::Right(stream)).await {
@@ -90,6 +96,7 @@ struct WorkerHandshake {
     permit: Option<OwnedSemaphorePermit>,
     /// The worker has only asked about its node, and wants no link.
     is_death_check: bool,
+    upgraded_at: Instant,
     /// Limits the warnings about refusals, for all streams together.
     warnings: Arc<Mutex<RateUsage>>,
 }
@@ -158,9 +165,12 @@ impl WorkerHandshake {
             .max_message_size(Some(max_bytes))
             .max_frame_size(Some(max_bytes));
         let mut socket =
-            accept_hdr_async_with_config(MeteredStream::new(stream), self, Some(limits)).await?;
-        let hello = socket.next().await.ok_or(Error::ConnectionClosed)??;
-        Ok((WorkerStream::new(socket, max_bytes), serde_json::from_slice(&hello.into_data()).ok()))
+            accept_hdr_async_with_config(MeteredStream::new(stream), &mut *self, Some(limits))
+                .await?;
+        let text = socket.next().await.ok_or(Error::ConnectionClosed)??;
+        let sent_at = Instant::now().min(self.upgraded_at + HELLO_DELAY);
+        let hello = serde_json::from_slice(&text.into_data()).ok();
+        Ok((WorkerStream::new(socket, max_bytes), hello.map(|hello| Hello { sent_at, ..hello })))
     }
 
     fn check(
@@ -207,6 +217,7 @@ impl Callback for &mut WorkerHandshake {
         match self.check(request) {
             Ok(permit) => {
                 self.permit = Some(permit);
+                self.upgraded_at = Instant::now();
                 Ok(response)
             }
             Err((status, reason)) => {

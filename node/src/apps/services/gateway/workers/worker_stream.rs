@@ -23,6 +23,7 @@ pub(super) type WorkerSocket = WebSocketStream<MeteredStream<Either<TcpStream, B
 
 const VIOLATION_CODE: u16 = 4400;
 const OTHER_APPLICATION_CODE: u16 = 4409;
+const OLD_DATA_CODE: u16 = 4410;
 /// "Try again later" in the registry of WebSocket close codes.
 const RETRY_CODE: u16 = 1013;
 /// The longest reason that fits into a close frame (RFC 6455, section 5.5).
@@ -57,6 +58,8 @@ pub(super) enum StreamEnd {
     OtherApplication(ByteString),
     #[error("one cluster serves one program, and this one has workers of {0:?}")]
     OtherProgram(ByteString),
+    #[error("another worker has served since this process started, so its data may be old")]
+    OldData,
     #[error("the cluster has not taken the worker in time")]
     Unlisted,
     #[error("the node was declared dead, and other workers have got the clients")]
@@ -288,6 +291,7 @@ impl WorkerStream {
                 StreamEnd::OtherApplication(_) | StreamEnd::OtherProgram(_) => {
                     OTHER_APPLICATION_CODE
                 }
+                StreamEnd::OldData => OLD_DATA_CODE,
                 StreamEnd::Unlisted
                 | StreamEnd::NewOptions
                 | StreamEnd::NodeEnded

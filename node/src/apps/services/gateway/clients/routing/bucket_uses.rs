@@ -178,8 +178,12 @@ mod tests {
     /// Bucket 1 is from stored data below feature level 6. This node uses the buckets 2 and 3.
     fn state() -> State {
         let up = NodeUp { boot: 1, name: "n1".into(), address: "".into(), version: "".into() };
-        let step =
-            WorkerStep::Up { name: WORKER_NAME, application: "chat".into(), program: "".into() };
+        let step = WorkerStep::Up {
+            name: WORKER_NAME,
+            application: "chat".into(),
+            program: "".into(),
+            data: None,
+        };
         let mut state = State::default();
         for change in [
             Change::NodeUp(Box::new(up)),
