@@ -4,7 +4,7 @@
 # DEBFULLNAME and DEBEMAIL name the maintainer of the .deb. SYSTEM_ONLY=1 leaves out the packages for npm and pip.
 # CROSS_PROGRAMS names a directory of cross/programs.py. Its programs are then packed, and PROGRAM only writes the manual page.
 # With OWN_SYSTEM=1, that directory has only the program for this machine, and the printed commands are those without it.
-# NO_REGISTRY=1 packs files that pnpm and Yarn can install: see pack_node.py.
+# FOR_REGISTRY=1 packs the launcher of a release: see pack_node.py.
 # This script is also for macOS, which has bash 3.2 and the tools of BSD. It packs no .deb there.
 set -euo pipefail
 umask 022
@@ -155,7 +155,6 @@ elif [ -z "${SYSTEM_ONLY:-}" ]; then
     printf '\nIn the folder of a Node.js project:\n  cp %q/*-%s.tgz .\n' "$dist" "$version"
     echo "  npm install ./flotilla-socket.io-$version.tgz"
     echo "  npm install --save-optional ./flotilla-node-*$version.tgz"
-    [ "${NO_REGISTRY:-}" = 1 ] || echo "For another package manager, such as pnpm or Yarn, pack again with NO_REGISTRY=1."
     printf '\nIn the folder of a Python project:\n  cp %q/*-%s-*.whl .\n' "$dist" "$version"
     echo "  pip install --upgrade --no-index --find-links . flotilla-node"
     echo "  pip install './flotilla_worker-$version-py3-none-any.whl[socketio]'"

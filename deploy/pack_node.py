@@ -6,7 +6,7 @@ pack_node.py FOLDER DIRECTORY VERSION MACHINE [GLIBC [Linux|macOS|Windows [musl]
 FOLDER has the program, LICENSE and THIRD-PARTY-NOTICES. GLIBC is the oldest version that the program runs with.
 With `musl`, the packages are only for Linux without glibc.
 NPM_PLATFORMS, such as "linux-x64 darwin-arm64", names the further platforms of a release.
-With NO_REGISTRY=1, the launcher asks no registry of npm for its program, so both must be installed from files.
+With FOR_REGISTRY=1, the launcher fetches its program from a registry of npm. Otherwise both are installed from files.
 """
 
 import base64
@@ -91,7 +91,7 @@ def pack_for_npm(directory: Path, build: Build, name: str, fields: dict[str, obj
 def dependencies(names: list[str], version: str) -> dict[str, object]:
     """pnpm and Yarn fail if the registry lacks an optional dependency. A peer is installed beside the launcher."""
     versions = dict.fromkeys(names, version)
-    if os.environ.get("NO_REGISTRY") != "1" and not version.endswith("-dev"):
+    if os.environ.get("FOR_REGISTRY") == "1":
         return {"optionalDependencies": versions}
     return {"peerDependencies": versions, "peerDependenciesMeta": {name: {"optional": True} for name in names}}
 

@@ -80,7 +80,7 @@ def choose_engine() -> str:
 
 
 def collect(program: Path, site: Path, directory: Path, version: str, engine: str) -> None:
-    run(ROOT / "deploy/dist.sh", program, directory)
+    run("env", "FOR_REGISTRY=1", ROOT / "deploy/dist.sh", program, directory)
     if missing := [pattern for pattern in PACKAGES if not any(directory.glob(pattern))]:
         sys.exit(f"the release lacks {', '.join(missing)}")
     run("helm", "package", CHART, "--destination", directory)

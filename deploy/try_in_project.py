@@ -9,11 +9,13 @@ The program's packages have a development version, and lie in a folder that Git 
 import contextlib
 import os
 import platform
+import re
 import shlex
 import shutil
 import subprocess
 import sys
 import tempfile
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -31,7 +33,13 @@ echo "flotilla: {NOTICE}" >&2
 exec -a "$0" "$(dirname "$0")/{REAL_PROGRAM}" "$@"
 """
 NEEDS_PYTHON = "import sys; sys.version_info < (3, 11) and sys.exit('workers need Python 3.11, not ' + sys.version)"
-IGNORED_PACKAGE = "\npyproject.toml names a file that Git ignores. Before you commit: uv remove --dev flotilla-node"
+IGNORED_PACKAGES = """
+package.json names files that Git ignores, without which Yarn cannot install.
+Before you commit, install those of make dist.
+"""
+# These belong to the application. An installation must not raise their versions.
+LIBRARIES = ("python-socketio", "python-engineio", "websockets", "h11")
+PRINT_VERSIONS = "import importlib.metadata as m\nfor it in m.distributions(): print(f'{it.name}=={it.version}')"
 FIRST_LINE = """
 Bun ignores NODE_OPTIONS. If it runs your application, make this the first line of your entry file:
     import "@flotilla/socket.io/register";
@@ -126,26 +134,44 @@ def install_for_node(program: Path, project: Path, work: Path) -> str:
     run(*manager.add.split(), f"./{worker}", cwd=project)
     # A manager can leave out an optional package in silence.
     run(*manager.run_installed.split(), "flotilla", "--version", cwd=project, is_quiet=True)
+    if manager.name == "yarn":
+        print(IGNORED_PACKAGES, end="")
     if manager.name == "bun":
         print(FIRST_LINE, end="")
     return f"{manager.run} flotilla try {project_tools.node_start(project, manager)}"
 
 
 def install_with_uv(program: Path, project: Path, work: Path) -> str:
-    """`uv sync` removes each package that the project does not name."""
+    """The node is a tool, because its package fits only this system."""
+    check_versions(run("uv", "export", "--quiet", "--frozen", "--no-hashes", cwd=project))
     worker = build_with_uv(project, work)
     add = ["uv", "add", "--quiet"]
     if project_tools.allows_old_python(project):
         add += ["--marker", "python_version >= '3.11'"]
-    with new_folder(project) as folder:
-        node = pack_node.wheel(folder, prepare_build(program, work, ".dev0"))
-        run(*add, "--frozen", "--dev", f"./{node.relative_to(project)}", cwd=project)
-        # An earlier build has the same version.
-        renew = ["--upgrade-package", "flotilla-worker", "--reinstall-package", "flotilla-worker"]
-        run(*add, *renew, f"./{worker.name}[socketio]", cwd=project)
+    if b"flotilla-node" in (project / "pyproject.toml").read_bytes():
+        run("uv", "remove", "--quiet", "--frozen", "--dev", "flotilla-node", cwd=project)
+    # An earlier build has the same version.
+    renew = ["--upgrade-package", "flotilla-worker", "--reinstall-package", "flotilla-worker"]
+    run(*add, *renew, f"./{worker.name}[socketio]", cwd=project)
     run("uv", "run", "--quiet", "python", "-c", NEEDS_PYTHON, cwd=project)
-    print(IGNORED_PACKAGE)
-    return f"uv run flotilla try {project_tools.python_start(project)}"
+    node = pack_node.wheel(work, prepare_build(program, work, ".dev0"))
+    run("uv", "tool", "install", "--quiet", "--reinstall", node, cwd=project)
+    tools = run("uv", "tool", "dir", "--bin")
+    return f'export PATH={shlex.quote(tools)}:"$PATH"\n  uv run flotilla try {project_tools.python_start(project)}'
+
+
+def check_versions(*requirements: str) -> None:
+    """Exits if a text in the format of requirements.txt pins a library below the version that a worker needs."""
+    project = tomllib.loads((ROOT / "workers/python/pyproject.toml").read_text())["project"]
+    needs = [*project["dependencies"], *project["optional-dependencies"]["socketio"]]
+    for name, least in (need.split(">=") for need in needs):
+        pattern = rf"(?im)^\s*{name.replace('-', '[-_.]')}(?:\[.*?\])?\s*==\s*(\d+(?:\.\d+)*)"
+        for pinned in re.findall(pattern, "\n".join(requirements)):
+            if [*map(int, pinned.split("."))] < [*map(int, least.split("."))]:
+                sys.exit(
+                    f"the project has {name} {pinned}, but a worker needs {least} or later. Nothing was installed. "
+                    "Raise that version, test your application, and run this command again"
+                )
 
 
 def build_with_uv(project: Path, work: Path) -> Path:
@@ -156,6 +182,8 @@ def build_with_uv(project: Path, work: Path) -> Path:
 def install_with_pip(program: Path, project: Path, work: Path) -> str:
     python = find_python(project)
     run(python, "-c", NEEDS_PYTHON)
+    files = [file.read_text(errors="replace") for file in project.glob("requirements.txt")]
+    check_versions(run(python, "-c", PRINT_VERSIONS), *files)
     if not project_tools.has_pip(python) and shutil.which("uv"):
         install = ["uv", "pip", "install", "--quiet", "--python", str(python)]
         worker = build_with_uv(project, work)
@@ -167,7 +195,9 @@ def install_with_pip(program: Path, project: Path, work: Path) -> str:
     node = pack_node.wheel(work, prepare_build(program, work, ".dev0"))
     # An earlier build has the same version.
     run(*install, "--force-reinstall", "--no-deps", node, worker)
-    run(*install, f"{worker}[socketio]")
+    # A pin counts even if its library is not installed yet.
+    pins = re.findall(rf"(?im)^\s*((?:{'|'.join(LIBRARIES)})\s*==\s*[\w.]+)", "\n".join(files))
+    run(*install, f"{worker}[socketio]", *pins)
     scripts = run(python, "-c", "import sysconfig; print(sysconfig.get_path('scripts'))")
     return f'export PATH={shlex.quote(scripts)}:"$PATH"\n  flotilla try {project_tools.python_start(project)}'
 
@@ -195,7 +225,7 @@ def main(program: Path) -> None:
 {NOTICE}
 The manual is in {ROOT / "docs"}.
 
-Stop the demo, and run your application on three nodes. Your own start command can follow `try`.
+Run your application on three nodes. Your own start command can follow `try`.
   cd {shlex.quote(str(project))}
   {trial}""")
 

@@ -203,7 +203,7 @@ impl Admin {
         let asked_to_leave = &CancellationToken::new();
         let service = service_fn(|request: Request<Incoming>| async move {
             let (head, body) = request.into_parts();
-            let path = head.uri.path();
+            let path = path_of(&head);
             if let Some(diagnostics) = &self.diagnostics
                 && matches!(path, "/explain" | "/watch")
             {
@@ -263,7 +263,7 @@ impl Admin {
     fn answer(&self, head: &Parts, from: Source) -> Response<Full<Bytes>> {
         let method = &head.method;
         let reads = method == Method::GET || method == Method::HEAD;
-        match head.uri.path() {
+        match path_of(head) {
             "/" if reads && self.operations.is_some() && status_page::is_wanted(&head.headers) => {
                 status_page::response()
             }
@@ -371,6 +371,12 @@ impl Admin {
             Err(reason) => plain(StatusCode::CONFLICT, reason + "\n"),
         }
     }
+}
+
+/// A proxy that replaces its prefix `/x` by `/` sends `//status`.
+fn path_of(head: &Parts) -> &str {
+    let path = head.uri.path();
+    path.strip_prefix('/').filter(|rest| rest.starts_with('/')).unwrap_or(path)
 }
 
 fn refuse(denied: AccessDenied) -> Response<Full<Bytes>> {

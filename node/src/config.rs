@@ -69,7 +69,7 @@ pub use args::{Args, AskedNode, Command};
 pub(crate) use asked_command::refuse_if_asked_for_command;
 pub use config_error::ConfigError;
 pub(crate) use dev_member::{DevMember, NODES_DIR};
-pub(crate) use development::{DevFlags, MEMBER_FLAG, NODES_ID, SETTINGS_OF_INIT};
+pub(crate) use development::{DEV_DIR, DevFlags, MEMBER_FLAG, NODES_ID, SETTINGS_OF_INIT};
 pub(crate) use full_config::{Development, Reread};
 pub use log_config::{LogConfig, LogFormat};
 pub use options::{AdminOptions, ListenOptions};

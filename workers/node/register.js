@@ -8,11 +8,13 @@ require("./lib/async-context");
 require("./lib/timers");
 // The file of an earlier run must be gone, even if the application hangs before it loads Socket.IO.
 require("./lib/ready-file");
-const { expectServer } = require("./lib/idle-process");
+const { isOfTool } = require("./lib/dev-tools");
+const { expectServer, notePackage } = require("./lib/idle-process");
 const { noteReplacedEmitter, warnOfOldEmitter } = require("./lib/old-senders");
 const { defaults } = require("./lib/options");
 const { packageName } = require("./lib/program");
 const { handOverBeforeListeners } = require("./lib/shutdown");
+const { hideOption } = require("./lib/trial");
 
 /** The main file of Socket.IO 3 and 4, and of Socket.IO 2. Frameworks often have a copy of their own. */
 const MAIN_FILE = /[\\/]node_modules[\\/]socket\.io[\\/](dist|lib)[\\/]index\.js$/;
@@ -26,6 +28,7 @@ const IN_BUNDLE =
 defaults.application = packageName;
 handOverBeforeListeners();
 expectServer();
+hideOption();
 
 /** The main file of the copy that this package builds on. A bundle may have none. */
 function findOwnCopy() {
@@ -62,7 +65,10 @@ if (!packageFile || !ownCopy || require.cache[ownCopy]?.loaded) replaceOwnCopy(r
 const prototype = /** @type {any} */ (Module.prototype);
 const { load } = prototype;
 prototype.load = function (file) {
-  if (file !== ownCopy && (MAIN_FILE.test(file) || OLDEST_MAIN_FILE.test(file))) {
+  const isOtherCopy = file !== ownCopy && (MAIN_FILE.test(file) || OLDEST_MAIN_FILE.test(file));
+  // A tool's copy may be of any version. The application can share one outside the tool's folder.
+  if (isOtherCopy && isOfTool(file.replace(/node_modules[\\/]socket\.io[\\/].*$/, ""))) notePackage();
+  else if (isOtherCopy) {
     const flotilla = require("./index");
     const { replacementFor, warnOfFirstProtocol } = require("./lib/old-versions");
     const folder = dirname(dirname(file));

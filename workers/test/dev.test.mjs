@@ -259,16 +259,15 @@ test("with --nodes, clients miss no emit when a node is killed, and that node st
   assert.deepEqual(pids.filter(isRunning), []);
 });
 
-test("the greeting comes first, with the metrics and the settings that are not read", async (t) => {
+test("the greeting comes first, with the metrics, and the project's settings are read", async (t) => {
   const cwd = folder();
   mkdirSync(join(cwd, "flotilla"));
   writeFileSync(join(cwd, "flotilla/settings.toml"), 'log.filter = "info"');
-  for (const flags of [[], ["--nodes", "3"], ["--nodes", "1", "--config", "flotilla/settings.toml"]]) {
+  writeFileSync(join(cwd, "other.toml"), "");
+  for (const flags of [[], ["--nodes", "1"], ["--nodes", "3", "--config", "other.toml"]]) {
     const node = await dev(t, cwd, ...flags);
-    const isRead = flags.includes("--config");
-    assert.equal(node.output.includes("add --config flotilla/settings.toml"), !isRead, node.output);
     // A filter of the developer shows the whole start.
-    if (flags.length > 0) assert.equal(node.output.includes("node is up"), isRead, node.output);
+    assert.equal(node.output.includes("node is up"), !flags.includes("--config"), node.output);
     assert.match(await (await fetch(/Metrics +(\S+)/.exec(node.output)[1])).text(), /^flotilla_connections /m);
     const page = await fetch(/Status +(\S+)/.exec(node.output)[1], { headers: { accept: "text/html" } });
     assert.match(await page.text(), /<title>Flotilla</);

@@ -1,6 +1,7 @@
 // The forked child of a Python worker neither disturbs the worker's connections, nor keeps them open.
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { Agent } from "node:http";
 import { describe, test } from "node:test";
 import { ask, connect } from "./lib/clients.mjs";
@@ -84,11 +85,18 @@ async function startForked(t, command, KIND) {
   return { node, app, clients, held, pid };
 }
 
+/** The kernel's TCP sockets at the port of a client's server. */
+function connectionsOf(client) {
+  const port = `:${Number(client.io.opts.port).toString(16).toUpperCase().padStart(4, "0")} `;
+  const rows = readFileSync("/proc/net/tcp", "utf8").split("\n");
+  return rows.filter((row) => row.includes(port)).join("\n");
+}
+
 const untilClosed = (clients) =>
   until(
     "the end of all connections",
     () => clients.every(({ connected }) => !connected),
-    () => clients.map(({ connected }) => connected),
+    () => clients.map((client) => client.connected && connectionsOf(client)),
   );
 
 describe("beside a forked child", { concurrency: 2 }, () => {

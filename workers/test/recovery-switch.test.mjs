@@ -44,7 +44,9 @@ test("a client recovers all emits of a node without recovery, but gets a new soc
 });
 
 test("a new worker at a node without recovery serves the newer connection of each socket", async (t) => {
-  const { cluster, plain, first, second, worker } = await startMixed(t, PASSES_HANDSHAKES, { "recovery.skip_middlewares": true });
+  const { cluster, plain, first, second, worker } = await startMixed(t, PASSES_HANDSHAKES, {
+    "recovery.skip_middlewares": true,
+  });
   // Whichever node announces its sockets first, one older connection comes last.
   const moves = [
     [first, second],

@@ -50,7 +50,7 @@ test("with the guide's flag, each test file gets its own clients", async (t) => 
     });`;
   const { run } = await project(t, { "a.test.js": file, "b.test.js": file });
   const [, command] = /`(node --test .*?)`/.exec(readFileSync(path("../docs/node.md"), "utf8"));
-  const runner = run(`NODE_OPTIONS="-r @flotilla/socket.io/register" ${command} *.test.js`);
+  const runner = run(`NODE_OPTIONS="--require @flotilla/socket.io/register" ${command} *.test.js`);
   assert.equal(await within("the tests", runner.ended), 0, runner.output);
   assert.match(runner.output, /pass 2/);
 });

@@ -218,17 +218,16 @@ describe("an application on the cluster", { concurrency: 2 }, () => {
     for (const name of ["flotilla/settings.toml", "flotilla/init.json"]) assert.equal(...read(name));
   });
 
-  test("has the project's settings, and may listen on the nodes' port for clients", async (t) => {
+  test("has the project's settings, and its pages at the port for clients", async (t) => {
     const settings = '[auth]\nnamespaces = ["*"]\n';
     const folder = project({ "server.js": SERVER, "flotilla/settings.toml": settings });
     const port = await reservedPort(t);
-    const env = { PORT: `${port}`, FLOTILLA_LISTEN__ADDRESS: `127.0.0.1:${port}` };
-    const trial = start(t, folder, ["node", "server.js"], { env });
+    const trial = start(t, folder, ["node", "server.js"], { env: { PORT: `${port}` } });
     const nodesUrl = await trial.url();
     const secretFile = trial.printed(/Tokens .* in (\S+)/);
     const token = signToken(fs.readFileSync(join(folder, secretFile), "utf8"), { sub: "7" });
-    assert.equal(await (await fetch(`http://127.0.0.1:${port}`)).text(), "own page");
     for (const url of [nodesUrl, `http://127.0.0.1:${port}`]) {
+      assert.equal(await (await fetch(`${url}/socket.iota`)).text(), "own page");
       await connect(t, url, { auth: { token } });
       await assert.rejects(connect(t, url), ({ data }) => data.code === "NoToken");
     }
@@ -257,6 +256,65 @@ describe("an application on the cluster", { concurrency: 2 }, () => {
       assert.doesNotMatch(trial.output, /has NOT run/);
     });
   }
+
+  test("keeps its connections at a seamless reload, and the other commands find it", async (t) => {
+    const folder = project({ "server.js": SERVER });
+    const trial = start(t, folder, ["node", "--watch", "server.js"], { env: { FLOTILLA_HANDOVER: "seamless" } });
+    const url = await trial.url();
+    assert.equal(trial.printed(/Program +(.*)/), "server.js");
+    const client = await connect(t, url, { transports: ["polling", "websocket"] });
+    const first = await ask(client, "pid");
+    fs.appendFileSync(join(folder, "server.js"), "\n");
+    await until("the next process", async () => (await ask(client, "pid")) !== first);
+    assert.equal(await (await fetch(url)).text(), "own page");
+
+    const run = (...args) => execFileSync(FLOTILLA, args, { cwd: folder, env: {}, encoding: "utf8" });
+    assert.match(run("status"), /^n3 /m);
+    assert.match(run("push", "sockets", '{"to": {"everyone": true}}'), RegExp(client.id));
+    assert.match(run("init", "--recovery"), /flotilla try node --watch server\.js$/m);
+    const files = fs.readdirSync(join(folder, ".flotilla"), { recursive: true });
+    assert.deepEqual(
+      files.filter((file) => /n\d/.test(file)),
+      [],
+    );
+  });
+
+  const FROM_FILE = 'require("node:child_process").spawnSync(process.execPath, ["server.js"], { stdio: "inherit" })';
+  for (const [how, command, script] of [
+    ["a script", "npm start", "NODE_OPTIONS='--require ./setup.js' node server.js"],
+    ["--env-file", "node --env-file=.env server.js"],
+    ["--env-file in a script", "npm start", "node --env-file=.env --watch server.js"],
+    ["a launcher that keeps existing variables", "node launcher.js"],
+  ]) {
+    test(`has the NODE_OPTIONS of ${how}, in a folder with a backslash`, async (t) => {
+      const folder = project({
+        "a\\b/server.js": `console.log("options:", process.env.NODE_OPTIONS, isSetUp);${SERVER}`,
+        "a\\b/setup.js": "globalThis.isSetUp = true;",
+        "a\\b/.env": 'NODE_OPTIONS="--require ./setup.js"\n',
+        "a\\b/launcher.js": `process.env.NODE_OPTIONS ??= "--require ./setup.js"; ${FROM_FILE}`,
+        "a\\b/package.json": JSON.stringify({ scripts: { start: script } }),
+      });
+      const trial = start(t, join(folder, "a\\b"), command.split(" "));
+      await connect(t, await trial.url());
+      assert.match(trial.output, /^options: --require \.\/setup\.js true$/m);
+    });
+  }
+
+  test("leaves a development tool its own server, and a slow start gets no warning", async (t) => {
+    const folder = project({
+      "server.js": `setTimeout(() => { ${SERVER} }, 10_000)`,
+      "tools/node_modules/browser-sync/index.js": SERVER.replace("(http)", '(http, { path: "/sync" })').replace(
+        "own port",
+        "tool",
+      ),
+    });
+    const trial = start(t, folder, ["sh", "-c", "node tools/node_modules/browser-sync & exec node server.js"]);
+    const pid = await ask(await connect(t, await trial.url()), "pid");
+    const ofTool = await connect(t, `http://127.0.0.1:${trial.printed(/tool (\d+)/)}`, { path: "/sync" });
+    assert.notEqual(await ask(ofTool, "pid"), pid);
+    assert.equal(trial.printed(/Program +(.*)/), "server.js");
+    assert.doesNotMatch(trial.output, /NOT on Flotilla|Warning/);
+  });
 
   test("gets no warning of crashes when its reloader kills it", async (t) => {
     const trial = start(t, project({ "server.js": SERVER }), ["sh", "-c", "while :; do node server.js; done"]);
@@ -343,7 +401,7 @@ describe("a failed trial", { concurrency: 2 }, () => {
   test("without a worker, try says so, does not count a stranger, and the advised line helps", async (t) => {
     const folder = project({ "server.js": SERVER });
     // Like Bun and pm2's daemon, this launcher ignores NODE_OPTIONS.
-    const command = ["sh", "-c", 'echo "url $FLOTILLA_URL"; NODE_OPTIONS= exec node server.js'];
+    const command = ["sh", "-c", `echo "url $FLOTILLA_URL"; NODE_OPTIONS= exec "${process.execPath}" server.js`];
     const plain = start(t, folder, command);
     await prints(plain, /own port/);
     const env = { FLOTILLA_URL: plain.printed(/^url (ws\S+)/m) };

@@ -69,6 +69,27 @@ describe("demo page", () => {
     assert.equal(await message(bob, "only for here").count(), 0);
   });
 
+  test("only a submitted form counts, a reload keeps the room, and all figures fit on a phone", async (t) => {
+    const page = await enter(t, three[0], "Ann", unique("room"));
+    const room = unique("room");
+    const isIn = (team) => page.locator("li.note", { hasText: RegExp(`You are Ann in ${room},.*team is ${team}`) }).waitFor();
+    await page.fill("#room", room);
+    await page.click("#who button");
+    await isIn("red");
+    await page.fill("#room", "  ");
+    await page.click("#who button");
+    await page.selectOption("#team", "blue");
+    await isIn("blue");
+    await page.reload();
+    await isIn("");
+    await page.setViewportSize({ width: 320, height: 640 });
+    const overflows = await page.locator("#ticker").evaluate((ticker) => {
+      ticker.querySelector("#missed").textContent = "12345";
+      return ticker.scrollWidth > ticker.clientWidth;
+    });
+    assert.equal(overflows, false);
+  });
+
   test("the ticker counts a tick that is missing, and one that comes twice", async (t) => {
     const context = await open(t);
     let ticks = 0;

@@ -172,6 +172,37 @@ describe("the demo", () => {
     });
   }
 
+  for (const survivor of ["own", "other"]) {
+    test(`with two nodes down and the page's ${survivor} node alive, nothing dead looks alive`, async (t) => {
+      const demo = await startDemo(t, ...WITH_CLIENT);
+      const context = await open(t, { viewport: { width: 320, height: 640 } });
+      const page = await visit(context, demo.nodes()[0].url, { name: "Ann" });
+      await showsOnline(page, ["Ann"]);
+      await say(page, "user", "Anybody?", "Nobody");
+      await page.locator("li.note", { hasText: "Not sent, because Nobody is not online" }).waitFor();
+      await page.fill("#room", "deck");
+      await page.click("#who button");
+      await page.locator("li.note", { hasText: "You are Ann in deck" }).waitFor();
+      await page.reload();
+      await page.locator("li.note", { hasText: "You are Ann in deck" }).waitFor();
+      await receivesTicks(page, 100);
+      assert.equal(await page.evaluate(() => document.documentElement.scrollWidth - window.innerWidth), 0);
+
+      const [own, leader] = [await nodeOf(page, "own"), await nodeOf(page, "leader")];
+      const ids = demo.nodes().map(({ id }) => id);
+      const alive = survivor === "own" ? own : ids.find((id) => id !== own && id !== leader);
+      const dead = ids.filter((id) => id !== alive);
+      for (const id of dead) demo.signal(id, "SIGKILL");
+      await page.locator("#events li", { hasText: "Most nodes are down" }).waitFor();
+      for (const id of dead) await page.locator(`.tile:is(.down, .unknown)[data-node=${id}]`).waitFor();
+      assert.equal(await page.locator(".tile.leader").count(), 0);
+      await page.locator("#state:not(.up)").waitFor();
+      await say(page, "room", "Hello?");
+      await page.locator("li.pending", { hasText: "Hello?" }).waitFor();
+      assert.deepEqual(page.errors, []);
+    });
+  }
+
   test("users who die with their node go offline, and names are text", async (t) => {
     const demo = await startDemoWith(t, { FLOTILLA_PRESENCE__GRACE: "1s" }, ...WITH_CLIENT);
     const [context, [first, second]] = [await open(t), demo.nodes()];

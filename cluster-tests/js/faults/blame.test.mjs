@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { checkAlerts, checkStatuses } from "./blame.mjs";
 
 const ready = (node, ...problems) => ({ node, ready: true, problems });
-const down = (name) => `${name} is down. If it never comes back: flotilla remove ${name}`;
+const down = (name) => `${name} is down. Start it, or read its log. If it never comes back: flotilla remove ${name}`;
 const page = (alertname, instance) => ({ alertname, instance, severity: "page" });
 
 test("each ready node must name the node that is out", () => {

@@ -198,11 +198,14 @@ describe(
             'A="hidden" # text',
             " A=it's hidden\t#\r",
             "A= # hidden",
+            'A="hidden\\nline"',
+            "A=${B}/hidden",
+            "\uFEFFA=hidden",
           ];
           write("variables", [...wrong, ...right].join("\n"));
           await paste("cp -R flotilla pasted; cp variables pasted/app.env; scp -r pasted root@10.0.0.1:; rm -r pasted");
           const output = await runFailing(shell, "ssh root@10.0.0.1 pasted/install --app-only");
-          assert.deepEqual(output.match(/(?<=warning: app\.env:)\d+/g), ["1", "2", "3", "4", "5"]);
+          assert.deepEqual(output.match(/(?<=warning: app\.env:)\d+/g), ["1", "2", "3", "4", "5", "6", "7", "8"]);
           assert.doesNotMatch(output, /hidden/);
         },
       );

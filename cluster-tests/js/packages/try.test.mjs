@@ -54,6 +54,15 @@ for (const [file, load, packed] of [
     assert.match(steps.stderr, /not optimised/);
   });
 
+test("a version that the project has pinned is not raised", (t) => {
+  const APP = newProject(t, "main.py");
+  writeFileSync(join(APP, "requirements.txt"), "Python_SocketIO[client]==5.10.0\r\n");
+  const { status, stderr } = install({ APP, APP_PYTHON: PYTHON });
+  assert.equal(status, 1);
+  assert.match(stderr, /has python-socketio 5\.10\.0, but a worker needs 5\.11/);
+  assert.deepEqual(readdirSync(APP), ["main.py", "requirements.txt"]);
+});
+
 test("each mistake names its fix", (t) => {
   for (const [env, fix] of [
     [{ APP: "" }, /make try APP=/],

@@ -110,6 +110,36 @@ describe("the status page", () => {
     await screenshot(page, "returned");
   });
 
+  for (const isLeaderDown of [true, false]) {
+    test(`without a quorum, ${isLeaderDown ? "a follower" : "the last leader"} names no leader and no live figure`, async (t) => {
+      const cluster = await startCluster(t, 3, { "cluster.lease": "4s" });
+      const { leader } = await cluster.nodes[0].status();
+      const own = cluster.nodes.find(({ settings }) => (settings["node.name"] === leader) !== isLeaderDown);
+      const others = cluster.nodes.filter((node) => node !== own);
+      const worker = await cluster.worker("counter.js", [own]);
+      await untilWorkers(cluster.nodes, 1);
+      await connect(t, others[0].url);
+      const page = await newPage(t);
+      await page.goto(urlOf(own));
+      await shows(page.locator("#totals"), /Sockets\s+1\b/);
+      await worker.stop("SIGKILL");
+      await shows(page.locator("#findings"), /has crashed or lost its link.*Its own output has the error/s);
+
+      await Promise.all(others.map((node) => node.stop("SIGKILL")));
+      await shows(page.locator(".finding:not(.minor)"), /^Problem\s+for a quorum, 1 of these voters must start[^\n]*$/);
+      await shows(page.locator("#totals"), /Sockets\s+0 last known/);
+      await page.locator("#chart .gap").waitFor();
+      assert.doesNotMatch(
+        await page.locator("#summary, #nodes, #source").allInnerTexts().then(String),
+        /Live|Leader|leader is/,
+      );
+      const { leader: named, members } = await own.status();
+      assert.deepEqual([named, members.map(({ role }) => role)], [null, ["voter", "voter", "voter"]]);
+      assert.equal((await fetch(`${urlOf(own)}/status`)).status, 200, "nginx can send two slashes");
+      await screenshot(page, "no-quorum");
+    });
+  }
+
   test("while its own node hangs or is dead, it shows no figures, and then it recovers", async (t) => {
     const cluster = await startCluster(t, 1, { "raft.durability": "os" });
     const [node] = cluster.nodes;

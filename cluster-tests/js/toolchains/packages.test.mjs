@@ -47,7 +47,7 @@ for (const [name, add, run, yarn] of [
       ["1.0.0", false],
       ["1.1.0", true],
     ]) {
-      await project.run(pack(version, isForAll), { NO_REGISTRY: "1" });
+      await project.run(pack(version, isForAll));
       const flag = isForAll && yarn === 1 ? "--ignore-platform" : "";
       const output = await project.run(`${add} ${flag} ./flotilla-node-*${version}.tgz
         rm -rf node_modules; ${add.split(" ")[0]} install; ${run} flotilla`);
@@ -59,9 +59,9 @@ for (const [name, add, run, yarn] of [
     );
   });
 
-test("by default, the launcher fetches its program from a registry", { skip }, async (t) => {
+test("the launcher of a release fetches its program from a registry", { skip }, async (t) => {
   const project = new Project(t, {});
-  await project.run(pack("1.0.0"));
+  await project.run(pack("1.0.0"), { FOR_REGISTRY: "1" });
   const launcher = JSON.parse(await project.run("tar -xOf flotilla-node-1.0.0.tgz package/package.json"));
   assert.deepEqual(launcher.optionalDependencies, { [`@flotilla/node-${OWN}`]: "1.0.0" });
   const output = await project.run("echo {} > package.json; npm install --offline ./*.tgz; npx --no -- flotilla");

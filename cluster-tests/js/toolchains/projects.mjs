@@ -51,6 +51,7 @@ export class Project {
       // Each run would leave a program in the user's caches.
       XDG_CACHE_HOME: join(home, "cache"),
       XDG_DATA_HOME: join(home, "data"),
+      XDG_BIN_HOME: join(home, "bin"),
       npm_config_cache: join(home, "npm"),
       BUN_INSTALL_CACHE_DIR: join(home, "bun"),
       YARN_GLOBAL_FOLDER: join(home, "yarn"),

@@ -69,9 +69,37 @@ const PROJECTS = {
   "a project of uv": {
     files: { "pyproject.toml": PYPROJECT, "main.py": PYTHON_APP },
     setUp: "uv sync",
-    afterwards: "uv sync --locked",
+    afterwards: "uv sync --locked; uv sync --locked --dry-run --python-platform aarch64-apple-darwin",
     trial: "uv run flotilla try python main.py",
     lockFile: "uv.lock",
+  },
+  "a front end at port 3001, a .env and a reloader, below Yarn 1": {
+    files: {
+      "package.json": {
+        name: "chat",
+        scripts: {
+          start: 'concurrently "vite --port 3001 --strictPort" "dotenv -- nodemon --watch . --ext \'*\' server.js"',
+        },
+        dependencies: { concurrently: "9", "dotenv-cli": "8", nodemon: "3", "socket.io": "4", vite: "6" },
+      },
+      ".env": 'NODE_OPTIONS="--require ./setup.js"\n',
+      "setup.js": "globalThis.isSetUp = true;",
+      "server.js": `if (!isSetUp) process.exit(1);\n${NODE_APP}`,
+    },
+    setUp: "yarn install",
+    trial: "yarn run flotilla try yarn start",
+    lockFile: "yarn.lock",
+    output: /^(?![^]*(restarting|NOT on|Warning))(?=[^]*Program +server\.js)/,
+  },
+  "a Python server in a script of npm, with its own PYTHONPATH": {
+    files: {
+      "main.py": `import settings\n${PYTHON_APP}`,
+      "lib/settings.py": "",
+      "run.sh": "PYTHONPATH=lib exec python main.py",
+    },
+    setUp: "uv venv; uv pip install uvicorn",
+    trial: "flotilla try python main.py",
+    command: "flotilla try sh run.sh",
   },
   "an environment of uv without a lock file": {
     files: { "main.py": PYTHON_APP },
@@ -80,14 +108,16 @@ const PROJECTS = {
   },
 };
 
-for (const [name, { files, yarn, setUp = "", afterwards = "", trial, lockFile }] of Object.entries(PROJECTS))
+for (const [name, { files, yarn, setUp = "", afterwards = "", trial, lockFile, command, output }] of Object.entries(
+  PROJECTS,
+))
   test(`${name} runs on a cluster with the printed commands`, { skip }, async (t) => {
     const project = new Project(t, files, yarn);
     const APP = join(project.root, "apps/chat/package.json" in files ? "apps/chat" : "");
     await project.run(setUp);
     const printed = await project.run(`python -B "${path("../deploy/try_in_project.py")}" "${FLOTILLA}"`, { APP });
     await project.run(afterwards);
-    const commands = printed.split("Stop the demo")[1].match(/(?<=^ {2}).*/gm);
+    const commands = printed.split("Run your application on")[1].match(/(?<=^ {2}).*/gm);
     assert.equal(commands.at(-1), trial);
     const lockFiles = readdirSync(project.root, { recursive: true }).filter(
       (file) => LOCK_FILES.test(basename(file)) && !/node_modules|\.venv/.test(file),
@@ -98,11 +128,12 @@ for (const [name, { files, yarn, setUp = "", afterwards = "", trial, lockFile }]
     const env = {};
     for (const port of ["LISTEN", "ADMIN", "GATEWAY", "PUSH"])
       env[`FLOTILLA_${port}__ADDRESS`] = `127.0.0.1:${await reserve()}`;
-    const running = project.start(commands.join("\n"), env);
+    const running = project.start([...commands.slice(0, -1), command ?? trial].join("\n"), env);
     await running.until("the greeting", () => running.output.includes("kill -9"), PATIENCE);
     const client = await connect(t, `http://${env.FLOTILLA_LISTEN__ADDRESS}`);
     assert.equal(await ask(client, "echo", "ahoy"), "ahoy");
     client.close();
+    if (output) assert.match(running.output, output);
 
     project.signal(running, "SIGINT");
     await within("the end of all processes", running.ended, () => running.output);

@@ -9,8 +9,8 @@ import { FLOTILLA, Process, path, within } from "../../../workers/test/lib/clust
 import { freePort } from "../lib/free-port.mjs";
 
 const ROOT = path("..");
-const PORT = /(?<=127\.0\.0\.1:|listen\()\d{4}\b/g;
-const SETTINGS_OF_PORTS = { 3001: "LISTEN", 4001: "ADMIN", 6001: "GATEWAY", 7001: "PUSH" };
+const PORT = /(?<=127\.0\.0\.1:|listen\()\d{4,5}\b/g;
+const SETTINGS_OF_PORTS = { 23001: "LISTEN", 24001: "ADMIN", 26001: "GATEWAY", 27001: "PUSH" };
 /** What differs between two runs: process ids, nodes, times and socket ids. */
 const VARYING = /(kill -9 \d+|\bn\d\b|\d\d:\d\d:\d\d\.\d+|socket="[^"]+")/g;
 /** `make try` compresses the program, which takes minutes on a busy machine. */

@@ -31,7 +31,7 @@ pub(crate) struct ClusterReport {
     pub(crate) clients: usize,
     /// The feature level that the cluster has agreed on.
     pub(crate) feature_level: u32,
-    /// The name of the leader, if this node knows one.
+    /// The name of the leader. `None` without a quorum, and then the members' figures are old.
     pub(crate) leader: Option<String>,
     pub(crate) members: Vec<MemberReport>,
     /// What is wrong, in sentences for operators. Empty if all is well.

@@ -1,16 +1,19 @@
 //! The name and the addresses of one node of `dev --nodes`.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// The folder in `data_dir` that has a folder for each node.
+/// The folder in `data_dir` with the lock of `dev --nodes`, and its files for Prometheus.
 pub(crate) const NODES_DIR: &str = "dev-nodes";
 
 /// The addresses that the command gives to one of its nodes. They stay the same at a restart.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct DevMember {
     pub(crate) name: String,
+    /// Has a folder for each node.
+    pub(crate) nodes_dir: PathBuf,
     pub(crate) listen: SocketAddr,
     pub(crate) admin: SocketAddr,
     pub(crate) gateway: SocketAddr,

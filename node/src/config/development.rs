@@ -11,12 +11,11 @@ use super::places::{Override, Source};
 use super::setting_checks::SettingProblem;
 use super::sources::{Reader, merge_with};
 use super::{
-    Args, AuthConfig, ConfigError, DevMember, FullConfig, NODES_DIR, SettingsReport, TrialOptions,
-    variables,
+    Args, AuthConfig, ConfigError, DevMember, FullConfig, SettingsReport, TrialOptions, variables,
 };
 use crate::{random, system};
 
-const DATA_DIR: &str = ".flotilla";
+pub(crate) const DEV_DIR: &str = ".flotilla";
 const SECRETS_DIR: &str = "secrets";
 const TOKEN_SECRET: &str = "token-secret";
 const ADMIN_PASSWORD: &str = "admin-password";
@@ -75,6 +74,8 @@ impl SettingsReport {
         files: &[PathBuf],
         flags: &DevFlags,
     ) -> Result<Self, ConfigError> {
+        let of_project = [PathBuf::from(SETTINGS_OF_INIT)];
+        let files = if files.is_empty() && of_project[0].is_file() { &of_project } else { files };
         let own = Self::read_files(args, files, Reader::Node)?;
         let lacks = |key: &str| !own.given.contains(key);
         if flags.no_workers && !lacks("apps") && !own.config.has_push_app {
@@ -89,10 +90,11 @@ impl SettingsReport {
         })?;
         let path = |name| dir.join(name).display().to_string();
         let has_tokens = !flags.no_tokens && !own.config.base.session.is_on();
-        let nodes_dir = own.dev_dir().join(NODES_DIR);
-        let trial = flags.member.as_ref().filter(|member| member.is_trial);
-        let trial = trial.map(|_| TrialOptions::read(&nodes_dir)).transpose();
-        let trial = trial.map_err(|source| ConfigError::Unreadable { path: nodes_dir, source })?;
+        let trial = flags.member.as_ref().filter(|member| member.is_trial).map(|member| {
+            let path = member.nodes_dir.clone();
+            TrialOptions::read(&path).map_err(|source| ConfigError::Unreadable { path, source })
+        });
+        let trial = trial.transpose()?;
         let options_file = trial.as_ref().map(|options| options.path.clone());
         let development = Development {
             token_secret_file: (has_tokens && lacks("auth.secrets"))
@@ -102,14 +104,12 @@ impl SettingsReport {
             has_preset_namespaces: has_tokens && lacks("auth.namespaces"),
             has_preset_log_filter: lacks("log.filter"),
             own_worker_timeout: own.config.base.gateway.worker_timeout,
-            unread_settings: (files.is_empty() && Path::new(SETTINGS_OF_INIT).is_file())
-                .then_some(SETTINGS_OF_INIT),
             member: flags.member.clone(),
             trial,
         };
         let apps = if flags.no_workers { "push,admin" } else { "gateway,admin" };
         let presets = [
-            (lacks("data_dir"), "data_dir", DATA_DIR.to_owned()),
+            (lacks("data_dir"), "data_dir", DEV_DIR.to_owned()),
             (lacks("apps"), "apps", apps.to_owned()),
             // No other node has to take the clients, so Ctrl-C need not spread them over time.
             (lacks("drain_rate"), "drain_rate", "1000000".to_owned()),
@@ -163,7 +163,7 @@ impl SettingsReport {
 
     fn dev_dir(&self) -> PathBuf {
         let is_given = self.given.contains("data_dir");
-        if is_given { self.config.base.data_dir.clone() } else { DATA_DIR.into() }
+        if is_given { self.config.base.data_dir.clone() } else { DEV_DIR.into() }
     }
 }
 
@@ -180,7 +180,7 @@ impl FullConfig {
     pub(crate) fn take_addresses_of_dev_member(&mut self) {
         let Some(member) = self.dev_member().cloned() else { return };
         let base = &mut self.base;
-        base.data_dir = base.data_dir.join(NODES_DIR).join(&member.name);
+        base.data_dir = member.nodes_dir.join(&member.name);
         base.node.name = member.name;
         base.listen.address = member.listen;
         base.admin.address = member.admin;

@@ -57,8 +57,6 @@ pub(crate) struct Development {
     pub(crate) has_preset_log_filter: bool,
     /// `gateway.worker_timeout` without the preset, as the same settings have it in production.
     pub(crate) own_worker_timeout: std::time::Duration,
-    /// The file of `init`, if it exists and the command has no `--config`.
-    pub(crate) unread_settings: Option<&'static str>,
     /// Set in each node of `dev --nodes`.
     pub(crate) member: Option<Arc<DevMember>>,
     /// Set in each node of `try`.

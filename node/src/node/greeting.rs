@@ -10,7 +10,9 @@ use crate::system;
 
 /// Without these, an unchanged application runs as plain Socket.IO, and prints nothing.
 fn start_commands() -> String {
-    let node = system::command_with("NODE_OPTIONS", "-r @flotilla/socket.io/register", "npm start");
+    // Next.js fails with the short form `-r`.
+    let option = "--require @flotilla/socket.io/register";
+    let node = system::command_with("NODE_OPTIONS", option, "npm start");
     format!(
         "\nThen start it with Flotilla's package. Put your own command at the end of the line:\n\n  \
          Node.js   {node}\n  \
@@ -92,9 +94,6 @@ impl Greeting {
         }
         if let Some(address) = self.push {
             export("FLOTILLA_PUSH_URL", format!("http{secure}://{address}"));
-        }
-        if let Some(file) = development.unread_settings {
-            rows.push(("Settings", format!("{file} is not read. To use it, add --config {file}")));
         }
         rows.extend(heading("Nodes").zip(self.nodes));
         let rows: String = rows.iter().map(|(name, text)| format!("  {name:10}{text}\n")).collect();

@@ -10,7 +10,7 @@ use super::admin_view::AdminView;
 use crate::admin::{ClusterReport, MemberReport, Operations};
 use crate::apps::presence;
 use crate::config::FullConfig;
-use crate::raft::{CatchUp, GroupMember, Raft, RaftStats};
+use crate::raft::{CatchUp, GroupMember, Raft, RaftStats, Status};
 use crate::state::{NodeId, NodeStatus, State};
 
 /// What operators see and change through the admin port of a node.
@@ -23,19 +23,33 @@ impl NodeOperations {
     pub(super) fn new(config: &FullConfig, admin_view: AdminView) -> Self {
         Self { name: config.base.node.name.clone(), admin_view }
     }
+
+    /// The role `leader` is that of the last leader that this node knows.
+    fn members(&self, view: &State) -> Vec<MemberReport> {
+        let raft = &self.admin_view.backbone.raft;
+        let leader = raft.leader();
+        let members = raft.members().into_iter().map(|member| {
+            let is_reachable =
+                member.node == raft.node_id() || self.admin_view.backbone.peers.is_up(member.node);
+            member_report(member, view, leader, is_reachable)
+        });
+        members.collect()
+    }
 }
 
 impl Operations for NodeOperations {
     fn report(&self) -> ClusterReport {
         let raft = &self.admin_view.backbone.raft;
-        let (view, stats, leader) = (raft.view(), raft.stats(), raft.leader());
-        let members = raft.members();
-        let members = members.into_iter().map(|member| {
-            let is_reachable =
-                member.node == raft.node_id() || self.admin_view.backbone.peers.is_up(member.node);
-            member_report(member, &view, leader, is_reachable)
-        });
-        let members: Vec<MemberReport> = members.collect();
+        let (view, stats) = (raft.view(), raft.stats());
+        let mut members = self.members(&view);
+        let reaches_quorum = has_quorum(&members);
+        for leader in members.iter_mut().filter(|member| member.role == LEADER) {
+            // A follower that reaches only the leader can still be part of a quorum.
+            let may_lead = reaches_quorum || (leader.id != raft.node_id() && is_reachable(leader));
+            if !may_lead || raft.current_status() == Status::Fenced {
+                VOTER.clone_into(&mut leader.role);
+            }
+        }
         let leader = members.iter().find(|member| member.role == LEADER);
         let readiness = self.admin_view.readiness();
         let mut report = ClusterReport {
@@ -51,12 +65,13 @@ impl Operations for NodeOperations {
         others.retain(|other| !findings.contains(other));
         findings.extend(others);
         report.problems = problems(&report, readiness.err(), findings, &raft.catching_up(), &stats);
-        report.problems.extend(missing_voters(&report.members, &raft.running_members()));
         report.problems.extend(self.admin_view.keys_status().problem(&self.name));
         report.problems.extend(presence::backlog_problem(&view.presence().queue, raft.now_ms()));
         if raft.has_withdrawn() {
             // The other problems only come from its outdated view of the cluster.
             report.problems.truncate(1);
+        } else if let Some(instruction) = missing_voters(&report.members, &raft.running_members()) {
+            report.problems.insert(0, instruction);
         }
         report
     }
@@ -70,7 +85,7 @@ impl Operations for NodeOperations {
         let checked = if self.admin_view.drain_requested.is_cancelled() {
             Err("it is stopping already. Afterwards, run flotilla remove on another node")
         } else {
-            check_leave(&self.report().members, raft.node_id())
+            check_leave(&self.members(&raft.view()), raft.node_id())
         };
         checked.map_err(|reason| format!("{name} stays a member: {reason}"))?;
         let result = format!("{name} has left the cluster, and stops");
@@ -116,6 +131,7 @@ async fn remove(raft: Arc<Raft>, member: String) -> Result<String, String> {
 }
 
 const LEADER: &str = "leader";
+const VOTER: &str = "voter";
 const LEARNER: &str = "learner";
 const DOWN: &str = "down";
 const UNREACHABLE: &str = "unreachable";
@@ -141,7 +157,7 @@ fn member_report(
     let role = if leader == Some(member.node) {
         LEADER
     } else if member.votes {
-        "voter"
+        VOTER
     } else {
         LEARNER
     };
@@ -227,7 +243,8 @@ fn problem_of(member: &MemberReport, seen_from: &str, all: &[MemberReport]) -> O
         let is_unique = all.iter().filter(|other| other.name == *name).count() == 1;
         let name_or_id = if is_unique { name.clone() } else { id.to_string() };
         return Some(format!(
-            "{name} is down. If it never comes back: flotilla remove {name_or_id}"
+            "{name} is down. Start it, or read its log. If it never comes back: flotilla remove \
+             {name_or_id}"
         ));
     }
     if member.state == UNREACHABLE {
@@ -384,7 +401,7 @@ mod tests {
             one_gone,
             [
                 "2 of 3 voters are reachable: if one more fails, the quorum is lost",
-                "n3 is down. If it never comes back: flotilla remove n3",
+                "n3 is down. Start it, or read its log. If it never comes back: flotilla remove n3",
             ]
         );
         let two_gone = problems_of(vec![first.clone(), gone(2), gone(3)]);
@@ -427,7 +444,7 @@ mod tests {
         assert_eq!(
             problems[1..],
             [
-                "n2 is down. If it never comes back: flotilla remove 7",
+                "n2 is down. Start it, or read its log. If it never comes back: flotilla remove 7",
                 "n1 has no connection to n2",
                 "n3 lacks 1001 entries of the log",
             ]

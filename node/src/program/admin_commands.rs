@@ -83,7 +83,11 @@ impl AdminClient {
         let mut settings =
             SettingsReport::read_files(&Args::default(), configure.files, Reader::Command)?;
         // The installed token must not go to an address that may belong to another cluster.
-        if node.admin.is_none() && configure.files.is_empty() {
+        let is_unnamed = node.admin.is_none() && configure.files.is_empty();
+        let of_project = (is_unnamed && !settings.sets("admin.address"))
+            .then(|| super::dev_cluster::running_port("admin"))
+            .flatten();
+        if is_unnamed && of_project.is_none() {
             settings = settings.or_installed();
         }
         let settings = settings.changed_by(configure.change);
@@ -95,7 +99,7 @@ impl AdminClient {
                 let parse = |text| parse_address(text, config.admin.address.port());
                 list.split(',').map(parse).collect::<Result<_, _>>()?
             }
-            None => vec![reachable(config.admin.address).to_string()],
+            None => vec![reachable(of_project.unwrap_or(config.admin.address)).to_string()],
         };
         let token = config.admin_options.token;
         Ok(Self { addresses, current: Cell::new(0), token, token_warnings })

@@ -214,8 +214,8 @@ impl Program {
         // A warning may name the cause of the error, and no log will start.
         settings.check().inspect_err(|_| print_warnings(&settings.warnings()))?;
         let mut config = settings.into_config();
-        if config.dev_member().is_some() {
-            dev_cluster::exit_with_parent();
+        if let Some(member) = config.dev_member() {
+            dev_cluster::exit_with_parent(member.nodes_dir.clone());
         }
         let (push_keys, gateway_keys) =
             (config.push.keys.clone(), config.base.gateway.keys.clone());

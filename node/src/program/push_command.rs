@@ -42,8 +42,9 @@ pub(super) struct PushCall {
 pub(super) fn push(call: PushCall) -> Result<(), Failure> {
     #[expect(clippy::disallowed_methods, reason = "a command, not a node with settings")]
     let variable = |name| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
-    let urls =
-        call.url.or_else(|| variable(URL_VARIABLE)).unwrap_or_else(|| DEFAULT_URL.to_owned());
+    let of_project = || super::dev_cluster::running_port("push").map(|it| it.to_string());
+    let urls = call.url.or_else(|| variable(URL_VARIABLE)).or_else(of_project);
+    let urls = urls.unwrap_or_else(|| DEFAULT_URL.to_owned());
     // The emitters of the worker packages take a list in the same variable.
     let url = urls.split(',').next().unwrap_or_default().trim().trim_end_matches('/');
     let scheme = if url.contains("://") { "" } else { "http://" };

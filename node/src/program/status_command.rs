@@ -44,6 +44,9 @@ fn describe(status: &StatusReport, reader: Reader) -> Vec<String> {
     let mut members: Vec<&MemberReport> = members.iter().collect();
     members.sort_by_key(|member| natural_order(&member.name));
     let mut lines = table(headings, members.into_iter().map(member_cells));
+    if cluster.leader.is_none() && !cluster.members.is_empty() && !problems.is_empty() {
+        lines.push(format!("(these figures are old, because {node} knows no leader)"));
+    }
     if !workers.is_empty() || !workers_unknown.is_empty() {
         let headings =
             ["WORKER", "NODE", "STATE", "VERSION", "SOCKETS", "UNHANDLED", "BACKLOG", "DELAY"];
@@ -170,10 +173,11 @@ n1 has 7 clients. Feature level: 2
         assert_eq!(on_terminal(&status), format!("{list}{table}No problems\r{shown}"));
         status.warnings.clear();
         status.cluster.problems = vec!["long-name is down".to_owned()];
-        assert_eq!(
-            text(&status),
-            format!("Problems:\n- long-name is down\n\n{}", table.trim_end())
-        );
+        let problem = format!("Problems:\n- long-name is down\n\n{}", table.trim_end());
+        let old = "5001\n(these figures are old, because n1 knows no leader)\n\n";
+        assert_eq!(text(&status), problem.replace("5001\n\n", old));
+        status.cluster.leader = Some("n1".to_owned());
+        assert_eq!(text(&status), problem);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Features that only Linux has. On other systems, these functions do nothing.
 
+use std::fs;
 use std::net::SocketAddr;
 
 use tokio::net::{TcpSocket, TcpStream};
@@ -10,7 +11,7 @@ pub(crate) fn machine_boot() -> Option<String> {
     if !cfg!(target_os = "linux") {
         return None;
     }
-    let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     Some(id.trim().to_owned())
 }
 
@@ -67,3 +68,19 @@ pub(crate) fn set_batch_policy() {
 
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn set_batch_policy() {}
+
+/// The TCP ports at which these processes listen. `None` outside Linux.
+pub(crate) fn listening_ports(pids: impl Iterator<Item = u32>) -> Option<Vec<u16>> {
+    const LISTEN: &str = "0A";
+    let tables = ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/net/{name}")).ok());
+    tables[0].as_ref()?;
+    let descriptors = pids.filter_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok()).flatten();
+    let files: Vec<_> = descriptors.filter_map(|it| fs::read_link(it.ok()?.path()).ok()).collect();
+    let port_of = |row: &str| {
+        let fields: Vec<_> = row.split_whitespace().collect();
+        let [_, local, _, LISTEN, _, _, _, _, _, inode, ..] = fields[..] else { return None };
+        let is_own = files.iter().any(|file| file.as_os_str() == &*format!("socket:[{inode}]"));
+        u16::from_str_radix(local.rsplit_once(':')?.1, 16).ok().filter(|_| is_own)
+    };
+    Some(tables.iter().flatten().flat_map(|table| table.lines()).filter_map(port_of).collect())
+}

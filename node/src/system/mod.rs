@@ -13,7 +13,7 @@ mod windows;
 #[cfg(windows)]
 mod windows_processes;
 
-pub(crate) use linux::{cork, machine_boot, reserve_port, set_batch_policy};
+pub(crate) use linux::{cork, listening_ports, machine_boot, reserve_port, set_batch_policy};
 #[cfg(unix)]
 pub(crate) use unix::*;
 #[cfg(unix)]

@@ -405,7 +405,7 @@ fn engine_path_and_addresses_of_ipv6_stay_text() {
 fn bad_flags_name_the_fix_and_write_nothing() {
     let ten: Vec<_> = (1..=10).map(|last| format!("10.0.0.{last}")).collect();
     let ten = format!("--nodes={}", ten.join(","));
-    let [nodes, domain] = CLUSTER;
+    let [nodes, domain] = MACHINES;
     for (flags, message) in [
         (["--nodes=3", domain], "not their number"),
         (["--nodes=10.0.0.1,10.0.0.2", domain], "three machines"),

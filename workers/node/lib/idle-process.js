@@ -14,7 +14,7 @@ const BUNDLED =
   'register cannot reach into a bundle: mark socket.io as external, or import "@flotilla/socket.io" in its place';
 const PLAIN_CHILD =
   "This process has no Socket.IO server, and has started a Node.js process without register. A server there takes no " +
-  'clients of the cluster. Put NODE_OPTIONS="-r @flotilla/socket.io/register" before your command, and let your ' +
+  'clients of the cluster. Put NODE_OPTIONS="--require @flotilla/socket.io/register" before your command, and let your ' +
   "launcher pass that variable on";
 const NOT_STARTED =
   "A Socket.IO server gets requests, but has not started, so they fail. " +
@@ -49,7 +49,8 @@ function checkProcess() {
 function expectServer() {
   if (!isMainThread || !variable("FLOTILLA_URL") || role() === "job") return;
   checks = setInterval(checkProcess, PATIENCE_MS).unref();
-  watchChildren();
+  // A trial gives `register` to each child.
+  if (!variable("FLOTILLA_TRY_OPTION")) watchChildren();
   // A launcher may exit as soon as it has started a daemon.
   process.once("exit", checkProcess);
 }

@@ -5,6 +5,7 @@ const { ClusterAdapter } = require("./adapter");
 const { warnOfRedisMembers } = require("./adapter-members");
 const { mayBeInRequest, outsideRequests } = require("./async-context");
 const { DIRECT_OF_NAMESPACE } = require("./direct");
+const { isCalledByTool } = require("./dev-tools");
 const { Connection, identityParser } = require("./engine");
 const { notePackage, noteServer, noteStart } = require("./idle-process");
 const { KeptAdapter } = require("./kept-adapter");
@@ -33,7 +34,7 @@ let hasPrintedNotice = false;
  * @returns {Worker | undefined} nothing if the server runs without a cluster
  */
 function createWorker(flotilla) {
-  if (!isChosenServer() || flotilla === false) return undefined;
+  if (!isChosenServer() || flotilla === false || isCalledByTool()) return undefined;
   const options = readOptions(flotilla ?? {});
   if (options.urls.length > 0) return new Worker(options);
   if (!hasPrintedNotice)

@@ -28,6 +28,7 @@ const { Standby } = require("./standby");
 const { StandbyEmits } = require("./standby-emits");
 const { OLD_DATA, Takeover } = require("./takeover");
 const { delay } = require("./timers");
+const { writeTrialNote } = require("./trial");
 const { TWO_SERVERS, forgetUse, hasRival, noteUse } = require("./two-servers");
 const { printNotice, warn, warnNow, warnOnce } = require("./warnings");
 
@@ -345,6 +346,7 @@ class Worker {
     this.presence.linked(welcome);
     this.standby.linked(welcome);
     writeReadyFile();
+    writeTrialNote(this.standby.httpServer);
     this.#events.emit("linked");
   }
 

@@ -4,6 +4,7 @@ import importlib.util
 import os
 import shutil
 import signal
+import site
 import subprocess
 import sys
 import sysconfig
@@ -35,8 +36,12 @@ def main(arguments: list[str]) -> None:
         return print(USAGE)
     command = command_line(arguments)
     # A variable also reaches the processes that a web server or a reloader starts.
-    preload = os.path.join(os.path.dirname(os.path.abspath(__file__)), "preload")
-    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [preload, os.environ.get("PYTHONPATH")]))
+    os.environ["FLOTILLA_PRELOAD"] = "1"
+    # Python reads flotilla_worker.pth only in its folders for installed packages.
+    folders = [*site.getsitepackages(), site.getusersitepackages()]
+    if not any(os.path.exists(os.path.join(folder, "flotilla_worker.pth")) for folder in folders):
+        preload = os.path.join(os.path.dirname(os.path.abspath(__file__)), "preload")
+        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [preload, os.environ.get("PYTHONPATH")]))
     if os.name != "posix":
         # The console also sends these to the command, which hands over before it ends.
         for name in ("SIGINT", "SIGBREAK"):

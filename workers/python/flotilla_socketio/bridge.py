@@ -24,6 +24,7 @@ from flotilla_worker.session import Filter, checked_filter, filtered, matches
 from flotilla_worker.settings import ConfigurationError, Nodes
 from flotilla_worker.standby_emits import StandbyEmits
 
+from . import trial
 from .contexts import inherit, running_context
 from .dispatcher import Dispatcher, Job, close_room_frame
 from .kept_manager import NO_QUEUE, KeptManager
@@ -172,7 +173,14 @@ class Bridge:
             dispatcher = self._dispatcher = Dispatcher(self, outbox, node.welcome)
             self.emits.note_link(node.welcome, outbox)
         self._link_reports.note_link(node, self.nodes)
+        self.note_listener(self.standby.own_listener)
         return dispatcher
+
+    def note_listener(self, address: object) -> None:
+        """With a lifespan, the web server listens only after the link."""
+        self.standby.own_listener = address
+        if self.is_linked:
+            trial.write_note(self.nodes.extras.get("program"), address)
 
     def note_node(self, node: Node) -> None:
         """Called for a new link, and when the link moves."""
@@ -269,7 +277,7 @@ class Bridge:
             if session is not None:
                 self._broadcast(namespace, rooms or [], skip, packet, session)
             elif is_local:
-                sockets = self.registry.members(namespace, rooms)
+                sockets = self.registry.participants(namespace, rooms or [None])
                 skip += [socket.sid for socket in sockets if self._is_too_early(socket, rooms or [], None)]
                 self._send_to_own(sockets, rooms or [], skip, packet)
             elif rooms and len(rooms) == 1 and (one := self._local(rooms[0], namespace)):
@@ -463,7 +471,7 @@ class Bridge:
             return
         with self.registry.lock:
             self._keep_order(lambda held: names[0] in held.names)
-            for socket in self.registry.members(namespace, names):
+            for socket in self.registry.participants(namespace, names):
                 self.registry.leave(socket, room)
                 # The cluster cannot select a socket that is not connected yet.
                 if socket.holds:

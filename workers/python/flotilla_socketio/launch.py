@@ -212,7 +212,7 @@ class Launch:
         if self._is_done or not self._reason or not process.servers:
             return
         server = self._server()
-        server.bridge.standby.own_listener = self._listener and self._listener.address
+        server.bridge.note_listener(self._listener and self._listener.address)
         if not server.is_asyncio_based():
             self._is_done = True
             server._start_beside_web_server(self._reason, self._apps)

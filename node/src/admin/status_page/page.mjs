@@ -202,6 +202,18 @@ function describeFinding(text) {
 const hasFailed = (member) => toneOf(member.state) === "problem";
 
 /**
+ * Without a leader, a node cannot confirm its figures.
+ * @param {Status} status
+ */
+const isOld = (status) => status.leader === null;
+
+/**
+ * The clients of an unreachable node may already count at the others.
+ * @param {Member} member
+ */
+const liveSockets = (member) => (hasFailed(member) ? 0 : member.sockets);
+
+/**
  * Follows the verdict of `flotilla status` on a terminal.
  * @param {Status} status
  * @returns {[Tone, string, string]} the tone, the verdict, and a sentence below it
@@ -241,13 +253,15 @@ function showSummary(status) {
   show(
     "totals",
     members.length > 0 && total("Nodes up", members.filter((it) => !hasFailed(it)).length, ` of ${members.length}`),
-    members.length > 0 && total("Sockets", sum(members.map((it) => it.sockets))),
+    members.length > 0 && total("Sockets", sum(members.map(liveSockets)), isOld(status) && " last known"),
     hasWorkers(status) && total("Workers", workers.length, status.workers_unknown.length > 0 && " known"),
   );
   /** @type {(tone: Tone, name: string, texts: string[]) => Element[]} */
   const list = (tone, name, texts) =>
     texts.map((text) => html("li", { class: `finding ${tone}` }, label(tone, name), describeFinding(text)));
   const findings = [...list("problem", "Problem", problems), ...list("warning", "Warning", warnings)];
+  // The first problem of a node without a leader has the cause, and the others follow from it.
+  for (const finding of isOld(status) ? findings.slice(1) : []) finding.classList.add("minor");
   show("findings", findings.length > 0 && html("ul", {}, ...findings));
 }
 
@@ -345,9 +359,9 @@ function nodeCard(status, member) {
       html("b", {}, numbers.format(sockets)),
       sockets === 1 ? " socket " : " sockets ",
       // The cluster counts the sockets of a lost node until it declares that node dead.
-      state === "unreachable" ? html("span", { class: "trend" }, "last known") : trendOf(name),
+      state === "unreachable" || isOld(status) ? html("span", { class: "trend" }, "last known") : trendOf(name),
     ),
-    dotsFor(sockets),
+    dotsFor(liveSockets(member)),
     hasWorkers(status) && workersOf(status, member),
   );
 }
@@ -373,7 +387,7 @@ function showNodes(status) {
   const most = Math.max(0, ...status.members.map((it) => it.sockets));
   const capacity = socketsPerDot * DOTS;
   if (most > capacity || most < capacity / 6) socketsPerDot = roundUp((most * 1.5) / DOTS);
-  const isOutdated = status.leader === null;
+  const isOutdated = isOld(status);
   const scale = `Each dot is ${socketsPerDot === 1 ? "a client's socket" : counted(socketsPerDot, "socket")}`;
   byId("nodes-note").className = isOutdated ? "warning" : "";
   show("nodes-note", isOutdated ? `${status.node} knows no leader, so these figures may be outdated` : scale);
@@ -618,17 +632,17 @@ function recordStatus(status) {
   status.members.sort((a, b) => naturalOrder(a.name, b.name));
   status.workers.sort((a, b) => naturalOrder(a.name, b.name));
   if (latest) {
-    if (failure !== undefined || at - latest.at > MAX_PAUSE_MS) run += 1;
+    if (failure !== undefined || isOld(latest.status) || at - latest.at > MAX_PAUSE_MS) run += 1;
     if (failure !== undefined) noteChange(at, "good", `${status.node} responds`);
     noteChanges(latest.status, status, at);
   }
   const sockets = new Map();
   for (const member of status.members) {
-    sockets.set(member.name, (sockets.get(member.name) ?? 0) + member.sockets);
+    sockets.set(member.name, (sockets.get(member.name) ?? 0) + liveSockets(member));
     if (!colours.has(member.name)) colours.set(member.name, colours.size % COLOURS);
   }
   const failed = [...statesOf(status)].filter(([, state]) => toneOf(state) === "problem").map(([name]) => name);
-  samples.push({ at, run, sockets, failed });
+  if (!isOld(status)) samples.push({ at, run, sockets, failed });
   if (samples.length > MAX_SAMPLES) thinSamples();
   latest = { status, at };
   failure = undefined;
@@ -647,12 +661,17 @@ function currentStatus() {
   return latest.status;
 }
 
+function isLive() {
+  const status = currentStatus();
+  return status !== undefined && !isOld(status);
+}
+
 function render() {
   const status = currentStatus();
-  byId("source").className = status ? "good" : "";
+  byId("source").className = isLive() ? "good" : "";
   byId("cluster").hidden = !latest?.status.members.length;
   if (status) {
-    show("source", `Live, as ${status.node} sees it`);
+    show("source", isLive() ? `Live, as ${status.node} sees it` : `Old figures: ${status.node} knows no leader`);
     showSummary(status);
     showNodes(status);
   } else {
@@ -663,7 +682,7 @@ function render() {
   }
   showWorkerTable(status?.workers ?? []);
   show("versions", status && `Feature level ${status.feature_level}`);
-  showChart(status !== undefined);
+  showChart(isLive());
 }
 
 /** @returns {Promise<Status | string>} the status, or the reason why there is none */
@@ -701,7 +720,7 @@ async function poll() {
 /** @param {PointerEvent} event */
 function pointAt(event) {
   pointerX = event.type === "pointerleave" ? undefined : event.clientX - byId("chart").getBoundingClientRect().left;
-  showChart(currentStatus() !== undefined);
+  showChart(isLive());
 }
 
 byId("chart").addEventListener("pointermove", pointAt);

@@ -31,25 +31,11 @@ pub(in crate::program) async fn forward(
     address_of: fn(&DevMember) -> SocketAddr,
     spread: Spread,
 ) {
-    let Some(Port { listener, address }) = port else { return };
+    let Some(port) = port else { return };
     let mut connections = FuturesUnordered::new();
     let mut turn = 0;
     loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            Some(_) = connections.next() => continue,
-        };
-        let client = match accepted {
-            Ok((client, _)) => client,
-            Err(error) => {
-                print_warnings(&[format!("cannot accept a connection at {address}: {error}")]);
-                tokio::select! {
-                    () = tokio::time::sleep(ACCEPT_RETRY) => {}
-                    Some(_) = connections.next() => {}
-                }
-                continue;
-            }
-        };
+        let client = accept(port, &mut connections).await;
         // A node that is not ready comes last. Its answer tells the client why.
         let (mut order, unready): (Vec<_>, Vec<_>) = nodes.iter().partition(|it| it.is_ready());
         if let (Spread::InTurn, ready @ 1..) = (spread, order.len()) {
@@ -58,6 +44,29 @@ pub(in crate::program) async fn forward(
         }
         let targets = order.into_iter().chain(unready).map(|node| address_of(&node.member));
         connections.push(pass_on(client, targets.collect()));
+    }
+}
+
+/// Serves the `connections` until the next client comes.
+pub(in crate::program) async fn accept<F: Future>(
+    Port { listener, address }: &Port,
+    connections: &mut FuturesUnordered<F>,
+) -> TcpStream {
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            Some(_) = connections.next() => continue,
+        };
+        match accepted {
+            Ok((client, _)) => return client,
+            Err(error) => {
+                print_warnings(&[format!("cannot accept a connection at {address}: {error}")]);
+            }
+        }
+        tokio::select! {
+            () = tokio::time::sleep(ACCEPT_RETRY) => {}
+            Some(_) = connections.next() => {}
+        }
     }
 }
 

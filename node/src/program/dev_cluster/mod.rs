@@ -5,24 +5,37 @@
 
 mod balancer;
 mod node_process;
+mod nodes_folder;
 mod prometheus;
 
-use std::fs::{self, File, TryLockError};
+use std::fs;
 use std::io::{self, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
+use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use serde_json::Value;
 use tokio::runtime::Builder;
 
 use super::terminal::{Failure, print_warnings};
-use crate::config::{App, DevMember, FullConfig, GatewayConfig, NODES_DIR, SettingsReport};
+use crate::config::{
+    App, DEV_DIR, DevMember, FullConfig, GatewayConfig, NODES_DIR, SettingsReport,
+};
 use crate::limits::raise_open_files;
 use crate::node::{Addresses, Greeting, Port, Signals, StartError};
 
-pub(super) use balancer::{Spread, forward};
+pub(super) use balancer::{Spread, accept, forward};
 pub(super) use node_process::{NodeProcess, RESTART_DELAY, exit_with_parent};
+pub(super) use nodes_folder::NodesFolder;
+
+/// The port `name` of the `try` or `dev` that runs in this folder, such as `admin` or `push`.
+pub(super) fn running_port(name: &str) -> Option<SocketAddr> {
+    let json = fs::read(Path::new(DEV_DIR).join("addresses.json")).ok()?;
+    let address = serde_json::from_slice::<Value>(&json).ok()?[name].as_str()?.parse().ok()?;
+    // A killed command leaves the file.
+    TcpStream::connect_timeout(&address, Duration::from_millis(200)).ok().map(|_| address)
+}
 
 /// Runs until Ctrl-C or SIGTERM, or until a node fails at its first start.
 pub(super) fn run(settings: SettingsReport, count: usize) -> Result<(), Failure> {
@@ -41,10 +54,9 @@ async fn serve(config: &FullConfig, count: usize) -> Result<(), Failure> {
     let workers = base.apps.contains(&App::Gateway).then_some(base.gateway.address);
     let workers = workers.map(|address| Port::bind("gateway.address", address)).transpose()?;
     let push = config.push.address.map(|it| Port::bind("push.address", it)).transpose()?;
-    let dir = base.data_dir.join(NODES_DIR);
-    let members = plan_members(count, clients.address.port())?;
-    let _lock = lock_and_empty(&dir, &members)?;
-    let metrics = prepare_scraping(&dir, admin.address, &members)?;
+    let folder = NodesFolder::create(&base.data_dir)?;
+    let members = plan_members(count, clients.address.port(), &folder.path)?;
+    let metrics = prepare_scraping(&base.data_dir.join(NODES_DIR), admin.address, &members)?;
     let node = |member| NodeProcess::new(member, std::env::args_os().skip(1).collect());
     let nodes = members.into_iter().map(node).collect::<io::Result<Vec<_>>>()?;
 
@@ -56,7 +68,7 @@ async fn serve(config: &FullConfig, count: usize) -> Result<(), Failure> {
         join_all(nodes.iter().map(NodeProcess::ready)).await;
         nodes.iter().for_each(|node| node.set_quiet(false));
         // The handlers of a Rust program take the place of workers.
-        let workers = workers.filter(|_| has_gateway(&dir.join(&nodes[0].member.name)));
+        let workers = workers.filter(|_| has_gateway(&folder.path.join(&nodes[0].member.name)));
         let [gateway, push_address] = [&workers, &push].map(|it| it.as_ref().map(|it| it.address));
         let addresses = Addresses {
             name: base.node.name.clone(),
@@ -95,33 +107,12 @@ async fn serve(config: &FullConfig, count: usize) -> Result<(), Failure> {
     result
 }
 
-/// Each run has a new cluster, because the number of nodes and their ports may differ.
-pub(super) fn lock_and_empty(dir: &Path, members: &[DevMember]) -> Result<File, Failure> {
-    let failed = |source| StartError::Write { path: dir.to_owned(), source };
-    fs::create_dir_all(dir).map_err(failed)?;
-    let lock = File::create(dir.join("lock")).map_err(failed)?;
-    match lock.try_lock() {
-        Ok(()) => {}
-        Err(TryLockError::Error(error)) => return Err(failed(error).into()),
-        Err(TryLockError::WouldBlock) => {
-            let dir = dir.display();
-            return Err(format!("another cluster uses {dir}; stop it, or set --data-dir").into());
-        }
-    }
-    members.iter().try_for_each(|member| remove_data(dir, member))?;
-    Ok(lock)
-}
-
-pub(super) fn remove_data(dir: &Path, member: &DevMember) -> Result<(), Failure> {
-    let path = dir.join(&member.name);
-    match fs::remove_dir_all(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.map_err(|source| StartError::Write { path, source }.into()),
-    }
-}
-
 /// A program with its own HTTP server does not report its port, so none may be left to the system.
-pub(super) fn plan_members(count: usize, client_port: u16) -> io::Result<Vec<DevMember>> {
+pub(super) fn plan_members(
+    count: usize,
+    client_port: u16,
+    nodes_dir: &Path,
+) -> io::Result<Vec<DevMember>> {
     // All stay bound until the end, so that no port is chosen twice.
     let mut taken = Vec::new();
     let mut free_address = || -> io::Result<SocketAddr> {
@@ -135,6 +126,7 @@ pub(super) fn plan_members(count: usize, client_port: u16) -> io::Result<Vec<Dev
     let member = |(cluster, number): (&SocketAddr, usize)| {
         Ok(DevMember {
             name: format!("n{number}"),
+            nodes_dir: nodes_dir.to_owned(),
             listen: free_address()?,
             admin: free_address()?,
             gateway: free_address()?,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use http::{Request, header};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader};
 use tokio::net::TcpStream;
-use tokio::process::{Child, Command};
+use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 
@@ -32,10 +32,12 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Ends this process when its standard input ends. That is a pipe from the process that has started
 /// the node, and every system closes it when that process ends, in whatever way.
-pub(in crate::program) fn exit_with_parent() {
+pub(in crate::program) fn exit_with_parent(nodes_dir: PathBuf) {
     std::thread::spawn(|| {
         // An error means the same as the end.
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
+        // A killed parent has not removed it. The other nodes try the same.
+        let _ = std::fs::remove_dir_all(nodes_dir);
         std::process::exit(0);
     });
 }
@@ -48,6 +50,8 @@ pub(in crate::program) struct NodeProcess {
     arguments: Vec<OsString>,
     gets_ctrl_c: bool,
     child: Mutex<Option<Child>>,
+    /// Stays open as long as this process lives: see [`exit_with_parent`].
+    stdin: Cell<Option<ChildStdin>>,
     pid: Cell<u32>,
     is_ready: watch::Sender<bool>,
     was_ready: Cell<bool>,
@@ -62,6 +66,7 @@ impl NodeProcess {
             arguments,
             gets_ctrl_c: true,
             child: Mutex::default(),
+            stdin: Cell::new(None),
             pid: Cell::default(),
             is_ready: watch::Sender::default(),
             was_ready: Cell::default(),
@@ -132,8 +137,7 @@ impl NodeProcess {
         let mut slot = self.child.lock().await;
         let child = slot.insert(command.spawn()?);
         self.pid.set(child.id().unwrap_or_default());
-        // `wait` would close the pipe, at which the node exits.
-        let _stdin = child.stdin.take();
+        self.stdin.set(child.stdin.take());
         let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
         let mut output = std::pin::pin!(async {
             tokio::join!(

@@ -7,8 +7,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::InitFlags;
-use super::app_machine::DATA;
+pub(super) const DATA: &str = "/var/lib/flotilla-app";
 
 /// Paths below the application's folder.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -73,18 +72,16 @@ pub(super) struct AppFolders {
 }
 
 impl AppFolders {
-    /// A flag that is left out keeps the value of the last run.
-    pub(super) fn choose(flags: &InitFlags, last: Self, runs_once: bool) -> Result<Self, String> {
-        let data = flags.data.clone().unwrap_or(last.data);
-        let folders = Self { data, scratch: flags.scratch.clone().unwrap_or(last.scratch) };
-        if !folders.data.is_empty() && !runs_once {
+    /// `dir` is the folder of `init`.
+    pub(super) fn check(&self, dir: &Path, runs_once: bool) -> Result<(), String> {
+        if !self.data.is_empty() && !runs_once {
             return Err("--data needs --app-on ADDRESS, or each machine would have its own data. \
                         Add that flag, or go without such folders with --data="
                 .to_owned());
         }
-        let names: Vec<_> = folders.iter().collect();
+        let names: Vec<_> = self.iter().collect();
         for (index, name) in names.iter().enumerate() {
-            if flags.dir.join("app").join(name).is_file() || Path::new(name).is_file() {
+            if dir.join("app").join(name).is_file() || Path::new(name).is_file() {
                 return Err(format!(
                     "{name} is a file. Let the application keep it in a folder, and name that \
                      folder. SQLite also needs one for its journal"
@@ -97,7 +94,7 @@ impl AppFolders {
                 return Err(format!("{other} and {name} overlap; name only the outer folder"));
             }
         }
-        Ok(folders)
+        Ok(())
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &str> {

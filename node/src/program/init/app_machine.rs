@@ -5,12 +5,11 @@
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use super::app_folders::DATA;
 use super::folder::Folder;
 use super::machines::{Machines, Nodes};
 use super::{Backend, InitFlags};
 use crate::program::terminal::Failure;
-
-pub(super) const DATA: &str = "/var/lib/flotilla-app";
 
 pub(super) const CHOICES: &str = "\
 say how your application runs, with one of these flags:

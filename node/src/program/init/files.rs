@@ -336,8 +336,8 @@ fn only_page_server(address: IpAddr) -> String {
 }
 
 /// Quotes a text if a shell would not read it as one literal word.
-pub(super) fn shell_word(text: &str) -> String {
-    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
+pub(in crate::program) fn shell_word(text: &str) -> String {
+    if !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:".contains(c)) {
         text.to_owned()
     } else {
         format!("'{}'", text.replace('\'', r"'\''"))

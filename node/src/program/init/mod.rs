@@ -10,6 +10,7 @@ mod machine_changes;
 mod machines;
 mod summary;
 
+use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
@@ -17,12 +18,14 @@ use clap::error::ErrorKind;
 use serde::{Deserialize, Serialize};
 
 use super::terminal::{Failure, print_notices};
-use crate::config::{FullConfig, Placement, SETTINGS_OF_INIT, SettingsReport};
+use crate::config::{DEV_DIR, FullConfig, Placement, SETTINGS_OF_INIT, SettingsReport};
 use app_folders::{AppFolders, FolderNames};
 use app_machine::AppOn;
 use files::{MERGED_SETTINGS, SECRETS, SETTINGS, SettingsChoices};
 use folder::Folder;
 use machines::{Machines, Nodes};
+
+pub(super) use files::shell_word;
 
 // A doc comment would become the command's help text.
 #[derive(clap::Args, Default)]
@@ -131,6 +134,17 @@ pub(super) fn write_first_settings(backend: Backend) -> Result<(), Failure> {
     folder.save_record()
 }
 
+fn last_trial() -> PathBuf {
+    Path::new(DEV_DIR).join("last-trial")
+}
+
+/// Remembers the command of `try`, so that `init` can advise it again.
+pub(super) fn note_trial(words: &[OsString]) {
+    let words = Vec::from_iter(words.iter().map(|word| shell_word(&word.to_string_lossy())));
+    // Without the file, `init` advises `dev`.
+    let _ = std::fs::write(last_trial(), words.join(" "));
+}
+
 fn write_and_record_settings(
     folder: &mut Folder,
     flags: &InitFlags,
@@ -181,8 +195,13 @@ fn choose_machines(
             let app_on =
                 app_machine::choose(flags, backend, &nodes, last).map_err(|it| usage(&it))?;
             let last = last.filter(|_| backend.has_workers()).map(|it| it.folders.clone());
-            let folders = AppFolders::choose(flags, last.unwrap_or_default(), app_on.is_some())
-                .map_err(|it| usage(&it))?;
+            // A flag that is left out keeps the value of the last run.
+            let AppFolders { data, scratch } = last.unwrap_or_default();
+            let folders = AppFolders {
+                data: flags.data.clone().unwrap_or(data),
+                scratch: flags.scratch.clone().unwrap_or(scratch),
+            };
+            folders.check(&flags.dir, app_on.is_some()).map_err(|it| usage(&it))?;
             Ok(Some(Machines { nodes, domain, app_on, folders }))
         }
     }

@@ -1,6 +1,7 @@
 //! Tells the user what `init` has written, what is missing, and what to run next.
 
 use std::fs;
+use std::path::Path;
 
 use super::Backend;
 use super::app_machine;
@@ -8,7 +9,7 @@ use super::files::{self, MERGED_SETTINGS, SECRETS, SETTINGS, TOKEN_SECRET, shell
 use super::folder::Folder;
 use super::machine_changes;
 use super::machines::{Machines, Nodes};
-use crate::config::{FullConfig, Placement};
+use crate::config::{FullConfig, Placement, SETTINGS_OF_INIT};
 use crate::program::terminal::program_name;
 
 const RECOVERY: &str = "\
@@ -116,10 +117,18 @@ fn development(folder: &Folder, settings: &FullConfig) -> String {
         _ if settings.auth.is_on() => "",
         _ => " --no-tokens",
     };
-    let file = shell_word(&folder.path(SETTINGS).to_string_lossy());
-    let mut text = format!(
-        "For development, this starts three nodes:\n  {program} dev --config {file} --nodes 3{flag}"
-    );
+    let is_default = folder.path(SETTINGS) == Path::new(SETTINGS_OF_INIT);
+    let trial = fs::read_to_string(super::last_trial()).ok();
+    let mut text = match trial.filter(|_| is_default && backend.has_workers()) {
+        Some(command) => format!("To try these settings:\n  {program} try {command}"),
+        None => {
+            let file = shell_word(&folder.path(SETTINGS).to_string_lossy());
+            let config = if is_default { String::new() } else { format!(" --config {file}") };
+            format!(
+                "For development, this starts three nodes:\n  {program} dev{config} --nodes 3{flag}"
+            )
+        }
+    };
     if backend == Backend::Node {
         text += "\nIf you installed Flotilla with npm, put npx before it.";
     }

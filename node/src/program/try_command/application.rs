@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::cluster::Cluster;
 use super::launch::Launch;
 use super::process_tree::{POLL_INTERVAL, ProcessTree, STOP_TIMEOUT};
 use super::report::warn;
@@ -29,7 +30,7 @@ pub(super) struct Application {
 }
 
 impl Application {
-    pub(super) fn start(launch: &Launch, variables: [(&str, String); 2]) -> Result<Self, Failure> {
+    pub(super) fn start(launch: &Launch, cluster: &Cluster) -> Result<Self, Failure> {
         let mut witness = Command::new("/bin/sh");
         witness.args(["-c", "read -r _"]).stdin(Stdio::piped());
         witness.stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
@@ -39,8 +40,8 @@ impl Application {
             let pipe = child.stdin.take();
             (child, pipe)
         });
-        let mut command = launch.command();
-        command.envs(variables);
+        let mut command = launch.command(cluster.folder())?;
+        command.envs(cluster.variables()).env("FLOTILLA_TRY_FOLDER", cluster.folder());
         let (tree, root, guard) = ProcessTree::spawn(command)
             .map_err(|error| format!("cannot start `{}`: {error}", launch.text))?;
         Ok(Self { root, tree, witness, _guard: guard })

@@ -2,39 +2,39 @@
 
 use std::convert::Infallible;
 use std::ffi::OsString;
-use std::fs::File;
-use std::future::pending;
-use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::Path;
+use std::{fs, io};
 
+use figment::Figment;
+use figment::providers::{Format as _, Toml};
 use futures_util::future::{join_all, try_join_all};
+use serde::Deserialize;
 use serde_json::Value;
-use tokio::net::{TcpSocket, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::net::TcpSocket;
+use tokio::time::sleep;
 
 use super::process_tree::POLL_INTERVAL;
 use super::report;
-use crate::config::{App, FullConfig, NODES_DIR, SETTINGS_OF_INIT, SettingsReport, TrialOptions};
+use crate::config::{App, FullConfig, SETTINGS_OF_INIT, SettingsReport, TrialOptions};
 use crate::node::{Addresses, Port, StartError};
-use crate::program::dev_cluster::{
-    NodeProcess, Spread, forward, lock_and_empty, plan_members, remove_data,
-};
+use crate::program::dev_cluster::{NodeProcess, NodesFolder, Spread, forward, plan_members};
 use crate::program::terminal::{Failure, print_warnings};
 use crate::system;
 
 const NODES: usize = 3;
 
 /// The settings that differ from those of `dev`, unless the project or the environment has them.
-const PRESETS: [(&str, &str); 2] = [
+const PRESETS: [(&str, &str); 6] = [
+    // Projects use the ports of `dev` themselves. These are below the ephemeral range of each system.
+    ("listen.address", "127.0.0.1:23001"),
+    ("admin.address", "127.0.0.1:24001"),
+    ("gateway.address", "127.0.0.1:26001"),
+    ("push.address", "127.0.0.1:27001"),
     // The admin UI would hide the application's own namespace `/admin`.
     ("apps", "gateway"),
     ("log.filter", "warn,openraft=error"),
 ];
-
-/// Windows takes seconds to refuse a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Returns the settings of a node that is started with these arguments.
 pub(in crate::program) type ReadSettings<'a> =
@@ -43,21 +43,23 @@ pub(in crate::program) type ReadSettings<'a> =
 pub(super) struct Cluster {
     config: FullConfig,
     pub(super) nodes: Vec<NodeProcess>,
-    /// A free port for clients, to which the worker proxies those of the application's port.
+    pub(super) clients: Port,
+    /// A free port in front of the nodes, for the worker's proxy and for `client_port.rs`.
     proxied: Port,
     pub(super) admin: Port,
-    pub(super) workers: Port,
-    pub(super) push: Port,
+    workers: Port,
+    push: Port,
     /// Another program could otherwise take a port of a node before its start, or after its crash.
     _reserved: Vec<TcpSocket>,
-    _lock: File,
+    folder: NodesFolder,
 }
 
-/// Where clients reach the nodes without the application's proxy.
-pub(super) struct ClientPort {
-    pub(super) address: SocketAddr,
-    /// `None` if `address` is that of the port for proxied clients.
-    port: Option<Port>,
+/// What the last worker has written about itself.
+#[derive(Deserialize)]
+pub(super) struct WorkerNote {
+    pub(super) program: String,
+    /// The host and the port of its HTTP server.
+    pub(super) address: Option<(String, u16)>,
 }
 
 impl Cluster {
@@ -74,23 +76,42 @@ impl Cluster {
                         Remove that setting, or add gateway to it"
                 .into());
         }
-        // Many applications have this port themselves, so it stays free until they have started.
-        drop(bind("listen.address", base.listen.address)?);
+        let clients = bind("listen.address", base.listen.address)?;
         let admin = bind("admin.address", base.admin.address)?;
         let workers = bind("gateway.address", base.gateway.address)?;
         let push = bind("push.address", config.push.address.ok_or("push.address is off")?)?;
         let proxied = bind("listen.address", SocketAddr::new(workers.address.ip(), 0))?;
-        let mut members = plan_members(NODES, proxied.address.port())?;
+        let folder = NodesFolder::create(&base.data_dir)?;
+        let mut members = plan_members(NODES, proxied.address.port(), &folder.path)?;
         members.iter_mut().for_each(|it| it.is_trial = true);
         let ports =
             members.iter().flat_map(|it| [it.listen, it.admin, it.gateway, it.push, it.cluster]);
         let reserved = ports.filter_map(system::reserve_port).collect();
-        let dir = base.data_dir.join(NODES_DIR);
-        let lock = lock_and_empty(&dir, &members)?;
-        TrialOptions::clear(&dir).map_err(|source| StartError::Write { path: dir, source })?;
+        TrialOptions::clear(&folder.path)
+            .map_err(|source| StartError::Write { path: folder.path.clone(), source })?;
+        // Before the application starts, because its reloader would notice the file.
+        let addresses = Addresses {
+            name: base.node.name.clone(),
+            listen: clients.address,
+            admin: admin.address,
+            cluster: members[0].cluster,
+            pid: std::process::id(),
+        };
+        let others = [("gateway", Some(workers.address)), ("push", Some(push.address))];
+        addresses.write(&base.data_dir, others)?;
         let node = |member| Ok(NodeProcess::new(member, arguments.clone())?.without_ctrl_c());
         let nodes = members.into_iter().map(node).collect::<io::Result<_>>()?;
-        Ok(Self { config, nodes, proxied, admin, workers, push, _reserved: reserved, _lock: lock })
+        Ok(Self {
+            config,
+            nodes,
+            clients,
+            proxied,
+            admin,
+            workers,
+            push,
+            _reserved: reserved,
+            folder,
+        })
     }
 
     /// Returns only if a node fails at its first start with the application's options, or without.
@@ -127,18 +148,32 @@ impl Cluster {
             }
             self.kill().await;
             report::show_options(&self.options());
-            self.nodes.iter().try_for_each(|node| remove_data(&self.nodes_dir(), &node.member))?;
+            self.nodes.iter().try_for_each(|node| self.folder.remove_data_of(&node.member.name))?;
         }
     }
 
     /// The settings that the application's options need, as TOML.
     pub(super) fn options(&self) -> String {
         // The nodes report a file that they cannot read.
-        TrialOptions::read(&self.nodes_dir()).map(|options| options.applied).unwrap_or_default()
+        TrialOptions::read(self.folder()).map(|options| options.applied).unwrap_or_default()
     }
 
-    fn nodes_dir(&self) -> PathBuf {
-        self.config.base.data_dir.join(NODES_DIR)
+    /// The options never repeat a setting of the project.
+    pub(super) fn engine_path(&self) -> String {
+        let of_options = Figment::from(Toml::string(&self.options())).extract_inner("engine.path");
+        of_options.unwrap_or_else(|_| self.config.base.engine.path.clone())
+    }
+
+    pub(super) fn folder(&self) -> &Path {
+        &self.folder.path
+    }
+
+    pub(super) fn proxied(&self) -> SocketAddr {
+        self.proxied.address
+    }
+
+    pub(super) fn worker_note(&self) -> Option<WorkerNote> {
+        serde_json::from_slice(&fs::read(self.folder().join("worker.json")).ok()?).ok()
     }
 
     pub(super) async fn ready(&self) {
@@ -174,33 +209,6 @@ impl Cluster {
         status["workers"].as_array().into_iter().flatten().filter_map(read).collect()
     }
 
-    /// Binds `listen.address`, unless the application has taken it, and writes `addresses.json`.
-    pub(super) async fn open_client_port(&self) -> ClientPort {
-        let base = &self.config.base;
-        // Outside Linux, a bind would succeed beside a port at all addresses, and hide that port.
-        let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(base.listen.address)).await;
-        let is_free = !matches!(connected, Ok(Ok(_)));
-        let port = is_free.then(|| bind("listen.address", base.listen.address).ok()).flatten();
-        let address = port.as_ref().unwrap_or(&self.proxied).address;
-        let addresses = Addresses {
-            name: base.node.name.clone(),
-            listen: address,
-            admin: self.admin.address,
-            cluster: self.nodes[0].member.cluster,
-            pid: std::process::id(),
-        };
-        let others = [("gateway", Some(self.workers.address)), ("push", Some(self.push.address))];
-        if let Err(error) = addresses.write(&base.data_dir, others) {
-            print_warnings(&[error.to_string()]);
-        }
-        ClientPort { address, port }
-    }
-
-    pub(super) async fn serve_clients(&self, clients: ClientPort) -> Infallible {
-        forward(clients.port.as_ref(), &self.nodes, |node| node.listen, Spread::InTurn).await;
-        pending().await
-    }
-
     /// The file with the secret of tokens, if `dev` has made one for the project's `[auth]`.
     pub(super) fn token_secret_file(&self) -> Option<&Path> {
         self.config.development.as_ref()?.token_secret_file.as_deref()
@@ -224,8 +232,8 @@ fn node_arguments() -> Result<Vec<OsString>, Failure> {
 fn bind(setting: &'static str, address: SocketAddr) -> Result<Port, Failure> {
     Port::bind(setting, address).map_err(|error| match error {
         StartError::Listen { source, .. } if source.kind() == io::ErrorKind::AddrInUse => format!(
-            "port {} is in use. Stop the program that has it, such as your application, the demo \
-             or another `flotilla try`.\nOr set another port: {}",
+            "port {} is in use. Stop the program that has it, such as another `flotilla try`.\n\
+             Or set another port: {}",
             address.port(),
             other_port(setting, address)
         )
@@ -235,7 +243,7 @@ fn bind(setting: &'static str, address: SocketAddr) -> Result<Port, Failure> {
 }
 
 /// The shell command that moves the port of `setting`.
-pub(super) fn other_port(setting: &str, mut address: SocketAddr) -> String {
+fn other_port(setting: &str, mut address: SocketAddr) -> String {
     address.set_port(address.port().checked_add(100).unwrap_or(0));
     let name = format!("FLOTILLA_{}", setting.to_uppercase().replace('.', "__"));
     system::export_command(&name, &address.to_string())

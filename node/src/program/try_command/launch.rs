@@ -3,12 +3,13 @@
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::program::init::Backend;
+use crate::program::init::{Backend, shell_word};
 use crate::program::terminal::Failure;
-use crate::system::{PROGRAM_SUFFIXES, PYTHON_IN_VENV};
+use crate::system::{self, PROGRAM_SUFFIXES, PYTHON_IN_VENV};
 
 const NODE_PACKAGE: &str = "@flotilla/socket.io";
 const PYTHON_MODULE: &str = "flotilla_socketio";
@@ -54,12 +55,12 @@ Activate the virtual environment of your application. With uv, write `uv run flo
 To install the package, run `make try APP=FOLDER` in Flotilla's repository, or
 `pip install \"$(echo ./flotilla_worker-*.whl)[socketio]\"`";
 
-/// How the worker package gets into the application's processes.
-enum Loader {
-    /// The value of `NODE_OPTIONS`. `None` if only the application's own import can load it.
-    Node(Option<OsString>),
-    /// The interpreter that has the package.
-    Python(PathBuf),
+/// How the package for Node.js gets into the application's processes.
+enum NodeLoader {
+    /// The absolute path of `register.js`, which also works for a process in another folder.
+    File(PathBuf),
+    /// Yarn's Plug'n'Play has no `node_modules`. Its resolver is loaded only below `yarn`.
+    Resolver,
 }
 
 pub(super) struct Launch {
@@ -67,88 +68,124 @@ pub(super) struct Launch {
     pub(super) text: String,
     program: OsString,
     arguments: Vec<OsString>,
-    loader: Loader,
+    node: Option<NodeLoader>,
+    /// The interpreter that has the package, if the command needs its launcher.
+    python: Option<PathBuf>,
 }
 
 impl Launch {
     /// Fails with advice if the package or the command is missing. `words` is not empty.
     pub(super) fn prepare(words: &[OsString]) -> Result<Self, Failure> {
         let first = &words[0];
-        let loader = find_loader(Path::new(first))?;
-        let program = match loader {
+        let node = node_loader();
+        let python = find_launcher(Path::new(first), node.is_some())?;
+        let program = match python {
             // The launcher for Python also accepts a script or a module, and reports a wrong name.
-            Loader::Python(_) if mistake_in(first).is_none() => first.clone(),
+            Some(_) if mistake_in(first).is_none() => first.clone(),
             _ => find_program(first).ok_or_else(|| no_command(first))?.into(),
         };
         let text = Vec::from_iter(words.iter().map(|word| word.to_string_lossy())).join(" ");
-        Ok(Self { text, program, arguments: words[1..].to_vec(), loader })
+        Ok(Self { text, program, arguments: words[1..].to_vec(), node, python })
     }
 
     pub(super) fn backend(&self) -> Backend {
-        match self.loader {
-            Loader::Node(_) => Backend::Node,
-            Loader::Python(_) => Backend::Python,
-        }
+        if self.python.is_some() { Backend::Python } else { Backend::Node }
     }
 
-    pub(super) fn command(&self) -> Command {
-        let mut command;
-        match &self.loader {
-            Loader::Node(options) => {
-                command = Command::new(&self.program);
-                command.envs(options.iter().map(|value| ("NODE_OPTIONS", value)));
+    /// Loads each installed package, because one script can start both languages. `folder` gets
+    /// the stand-in for `node`.
+    pub(super) fn command(&self, folder: &Path) -> Result<Command, Failure> {
+        let mut command =
+            Command::new(self.python.as_ref().map_or(&*self.program, |it| it.as_ref()));
+        if self.python.is_some() {
+            command.args(["-m", PYTHON_MODULE]).arg(&self.program);
+        }
+        command.env("FLOTILLA_PRELOAD", "1");
+        let mut options = env::var_os("NODE_OPTIONS").unwrap_or_default();
+        match &self.node {
+            Some(NodeLoader::File(register)) => {
+                let escaped = register.to_string_lossy().replace('\\', r"\\").replace('"', "\\\"");
+                let option = format!(" --require \"{escaped}\"");
+                if cfg!(unix) {
+                    command.env("PATH", path_with_stand_in(folder, register, &option)?);
+                }
+                let is_node = Path::new(&self.program).file_stem().is_some_and(|it| it == "node");
+                if is_node && self.arguments.iter().any(|it| reads_env_file(it)) {
+                    command.arg("--require").arg(register);
+                } else {
+                    options.push(&option);
+                    command.env("NODE_OPTIONS", options);
+                }
+                command.env("FLOTILLA_TRY_OPTION", option);
             }
-            Loader::Python(python) => {
-                command = Command::new(python);
-                command.args(["-m", PYTHON_MODULE]).arg(&self.program);
+            Some(NodeLoader::Resolver) if options.to_string_lossy().contains(".pnp.cjs") => {
+                options.push(format!(" --require {NODE_PACKAGE}/register"));
+                command.env("NODE_OPTIONS", options);
             }
+            Some(NodeLoader::Resolver) | None => {}
         }
         command.args(&self.arguments);
-        command
+        Ok(command)
     }
+}
+
+/// Node.js ignores the `NODE_OPTIONS` of such a file while that variable is set.
+fn reads_env_file(argument: &OsStr) -> bool {
+    argument.to_string_lossy().starts_with("--env-file")
+}
+
+/// Writes `node.sh` into `folder`, and returns a `PATH` that begins with it.
+fn path_with_stand_in(folder: &Path, register: &Path, option: &str) -> Result<OsString, Failure> {
+    let folder = folder.join("bin");
+    let (shebang, script) = include_str!("node.sh").split_once('\n').expect("it has lines");
+    let [own, register, option] =
+        [&*folder.to_string_lossy(), &*register.to_string_lossy(), option].map(shell_word);
+    let text = format!("{shebang}\nfolder={own} register={register} option={option}\n{script}");
+    fs::create_dir_all(&folder)?;
+    system::create_file(&folder.join("node"), 0o755)?.write_all(text.as_bytes())?;
+    let path = env::var_os("PATH").unwrap_or_default();
+    Ok(env::join_paths([folder].into_iter().chain(env::split_paths(&path)))?)
 }
 
 /// The command's name suggests a language. But `npm run dev` may start a Python server, and `make`
 /// may start anything, so the files of the folder and the installed packages count too.
-fn find_loader(first: &Path) -> Result<Loader, Failure> {
+fn find_launcher(first: &Path, has_node_package: bool) -> Result<Option<PathBuf>, Failure> {
     let name = first.file_stem().unwrap_or_default().to_string_lossy();
     let is_python =
         PYTHON_COMMANDS.contains(&name.trim_end_matches('3')) || has_extension(first, &["py"]);
     let is_node = NODE_COMMANDS.contains(&&*name);
-    if let Some(loader) = (!is_python).then(node_loader).flatten() {
-        return Ok(loader);
+    if has_node_package && !is_python {
+        return Ok(None);
     }
     let has_python_files = has_python_files();
     if let Some(python) = (!is_node || has_python_files).then(|| find_python(first)).flatten() {
-        return Ok(Loader::Python(python));
+        return Ok(Some(python));
     }
     let needs_python = is_python || (!is_node && has_python_files);
     Err(if needs_python { INSTALL_FOR_PYTHON } else { INSTALL_FOR_NODE }.into())
 }
 
-fn node_loader() -> Option<Loader> {
-    let folder = env::current_dir().ok()?;
-    let mut options = env::var_os("NODE_OPTIONS").unwrap_or_default();
-    for folder in folder.ancestors() {
+fn node_loader() -> Option<NodeLoader> {
+    for folder in env::current_dir().ok()?.ancestors() {
         let register = folder.join("node_modules").join(NODE_PACKAGE).join("register.js");
         if register.is_file() {
-            // An absolute path also works for a process in another folder.
-            let path = register.to_string_lossy().replace('\\', "/").replace('"', "\\\"");
-            options.push(format!(" --require \"{path}\""));
-            return Some(Loader::Node(Some(options)));
+            return Some(NodeLoader::File(register));
         }
-        // Yarn's Plug'n'Play has no `node_modules`. Its resolver is loaded only below `yarn`.
         if fs::read_to_string(folder.join(".pnp.cjs")).is_ok_and(|it| it.contains(NODE_PACKAGE)) {
-            let has_resolver = options.to_string_lossy().contains(".pnp.cjs");
-            options.push(format!(" --require {NODE_PACKAGE}/register"));
-            return Some(Loader::Node(has_resolver.then_some(options)));
+            return Some(NodeLoader::Resolver);
         }
     }
     None
 }
 
+/// The project's folder and those in it, such as `backend`.
+fn project_folders() -> impl Iterator<Item = PathBuf> {
+    let inner = fs::read_dir(".").into_iter().flatten().flatten().map(|entry| entry.path());
+    [PathBuf::from(".")].into_iter().chain(inner.filter(|path| path.is_dir()))
+}
+
 fn has_python_files() -> bool {
-    let mut files = fs::read_dir(".").into_iter().flatten().flatten();
+    let mut files = project_folders().filter_map(|it| fs::read_dir(it).ok()).flatten().flatten();
     files.any(|file| {
         has_extension(&file.path(), &["py"])
             || PYTHON_FILES.iter().any(|it| file.file_name() == *it)
@@ -170,7 +207,8 @@ fn find_python(first: &Path) -> Option<PathBuf> {
         vec![program.and_then(beside)]
     };
     candidates.push(env::current_exe().ok().and_then(beside));
-    candidates.extend([".venv", "venv"].map(|it| Some(Path::new(it).join(PYTHON_IN_VENV))));
+    let environments = project_folders().flat_map(|it| [it.join(".venv"), it.join("venv")]);
+    candidates.extend(environments.map(|it| Some(it.join(PYTHON_IN_VENV))));
     candidates.extend(["python3", "python"].map(|name| find_program(name.as_ref())));
     candidates.into_iter().flatten().find(|it| has_package(it))
 }

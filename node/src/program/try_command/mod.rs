@@ -1,13 +1,16 @@
 //! The command `try`, which runs an application as the worker of three nodes on this machine.
 //!
 //! 1. `launch.rs` finds the worker package, and builds the command that loads it.
-//! 2. `cluster.rs` runs the nodes, with the parts of `dev --nodes`.
+//! 2. `cluster.rs` runs the nodes, with the parts of `dev --nodes`. `client_port.rs` stands in
+//!    front of them and of the application.
 //! 3. `application.rs` starts and stops the command. `process_tree.rs` finds its other processes.
 //! 4. `report.rs` tells the user whether the application has become a worker.
 //!
-//! `deploy/npm/flotilla.js` changes with this folder: it leaves the terminal to this command.
+//! These change with this folder: `deploy/npm/flotilla.js`, which leaves the terminal to this
+//! command, and `trial.js` and `trial.py` of the worker packages.
 
 mod application;
+mod client_port;
 mod cluster;
 mod launch;
 mod process_tree;
@@ -16,7 +19,6 @@ mod report;
 use std::cell::Cell;
 use std::ffi::OsString;
 use std::path::Path;
-use std::pin::pin;
 
 use clap::{Args as _, Command};
 use tokio::runtime::Builder;
@@ -76,7 +78,9 @@ pub(super) fn run(flags: TryFlags, read_settings: &ReadSettings<'_>) -> Result<i
     runtime.block_on(async {
         let mut signals = StopSignals::new()?;
         let cluster = Cluster::prepare(read_settings)?;
+        init::note_trial(&flags.command);
         let result = tokio::select! {
+            never = client_port::serve(&cluster) => match never {},
             failure = cluster.serve() => Err(failure),
             code = run_application(&launch, &cluster, &mut signals) => code,
         };
@@ -96,35 +100,31 @@ async fn run_application(
         stop = signals.recv() => return Ok(if stop == Stop::Interrupt { 130 } else { 143 }),
     }
     report::say(&format!("Three nodes are running. Starting: {}\n", launch.text));
-    let mut application = Application::start(launch, cluster.variables())?;
+    let mut application = Application::start(launch, cluster)?;
     // Only now, because the application would inherit the limit.
     raise_open_files();
 
     let has_worker = Cell::new(false);
     let tree = application.tree().clone();
-    let mut front = pin!(async {
+    let greeting = async {
         let node = report::wait_for_worker(launch, cluster, &tree).await;
         has_worker.set(true);
-        let clients = cluster.open_client_port().await;
-        report::greet(cluster, &clients, &node);
-        cluster.serve_clients(clients).await
-    });
+        report::greet(cluster, &node).await;
+        std::future::pending().await
+    };
     let stop = tokio::select! {
         biased;
         stop = signals.recv() => Some(stop),
         () = application.exited() => None,
-        never = &mut front => match never {},
+        () = greeting => unreachable!("it never ends"),
     };
     let was_worker = has_worker.get();
     if was_worker && stop.is_none() {
         report::explain_detached_worker(cluster, &tree).await;
     }
-    let status = tokio::select! {
-        status = application.stop(stop, signals) => status?,
-        never = &mut front, if was_worker => match never {},
-    };
+    let status = application.stop(stop, signals).await?;
     if !was_worker {
-        report::explain_failure(cluster, status, stop.is_some());
+        report::explain_failure(status, stop.is_some());
     }
     Ok(system::shell_exit_code(status))
 }

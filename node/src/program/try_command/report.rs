@@ -1,23 +1,33 @@
 //! Tells the user of `try` whether the application runs on the cluster, and what to do if not.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use http::{Request, header};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::cluster::{ClientPort, Cluster, other_port};
+use super::cluster::Cluster;
 use super::launch::Launch;
 use super::process_tree::ProcessTree;
 use crate::config::SETTINGS_OF_INIT;
+use crate::program::admin_commands::exchange;
 use crate::program::dev_cluster::RESTART_DELAY;
 use crate::program::init::Backend;
+use crate::program::terminal::escape;
+use crate::system;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Longer than the 5 s after which a worker package gives its own, more exact reason.
+/// For a port of Socket.IO. Longer than the 5 s after which a worker package gives its own reason.
 const PATIENCE: Duration = Duration::from_secs(8);
+
+/// For any other port. It may belong to a front end, or have Socket.IO at another path.
+const LONG_PATIENCE: Duration = Duration::from_secs(45);
+
+const PORT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 const CURE_FOR_NODE: &str = "\
   Make this the first line of its entry file. Bun, Deno, pm2, Yarn 4 and Turborepo can need it:
@@ -26,7 +36,7 @@ const CURE_FOR_NODE: &str = "\
 
 const CURE_FOR_PYTHON: &str = "\
   The command must serve an application of python-socketio or Flask-SocketIO. Without a web server,
-  call sio.start(). Your launcher must pass FLOTILLA_URL and PYTHONPATH on, and python -I ignores them.";
+  call sio.start(). Your launcher must pass the variables FLOTILLA_* on.";
 
 const CURE_FOR_DETACHING: &str = "\
   A launcher that detaches, such as pm2, cannot run here. Remove what it still runs (`pm2 delete NAME`),
@@ -49,7 +59,60 @@ pub(super) async fn wait_for_worker(
     cluster: &Cluster,
     tree: &ProcessTree,
 ) -> String {
-    let mut warn_at = Some(Instant::now() + PATIENCE);
+    let warning = async {
+        let finding = wait_for_plain_server(tree.clone()).await;
+        // Only a worker can have sent options.
+        if cluster.options().is_empty() {
+            warn(&format!(
+                "your application is NOT on Flotilla so far: {finding}, but no worker has \
+                 connected.\n  {}\n",
+                cure(launch)
+            ));
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        node = first_own_worker(cluster, tree) => node,
+        never = warning => never,
+    }
+}
+
+/// Resolves when the application seems to serve by itself, to the sign of that.
+async fn wait_for_plain_server(mut tree: ProcessTree) -> String {
+    let mut opened_at = BTreeMap::new();
+    let mut probed = BTreeSet::new();
+    loop {
+        sleep(PORT_CHECK_INTERVAL).await;
+        let Some(ports) = system::listening_ports(tree.update().iter().copied()) else {
+            sleep(LONG_PATIENCE).await;
+            return format!("it has run for {} s", LONG_PATIENCE.as_secs());
+        };
+        for port in ports {
+            let age = opened_at.entry(port).or_insert_with(Instant::now).elapsed();
+            if age >= LONG_PATIENCE {
+                return format!("it has listened at port {port} for {} s", age.as_secs());
+            }
+            if age >= PATIENCE && probed.insert(port) && serves_socket_io(port).await {
+                return format!("it serves Socket.IO at port {port}");
+            }
+        }
+    }
+}
+
+/// Each server of Engine.IO refuses an unknown transport by that name, and opens no connection.
+async fn serves_socket_io(port: u16) -> bool {
+    let probe = async {
+        let request = Request::get("/socket.io/?EIO=4&transport=none")
+            .header(header::HOST, format!("localhost:{port}"))
+            .header(header::CONNECTION, "close");
+        let stream = TcpStream::connect(("localhost", port)).await.ok()?;
+        exchange(stream, request.body(Default::default()).ok()?).await.ok()
+    };
+    let response = timeout(PATIENCE, probe).await.ok().flatten();
+    response.is_some_and(|(status, body)| status == 400 && body.contains("ransport"))
+}
+
+async fn first_own_worker(cluster: &Cluster, tree: &ProcessTree) -> String {
     let mut strangers = BTreeSet::new();
     loop {
         for (name, node) in cluster.workers().await {
@@ -65,16 +128,6 @@ pub(super) async fn wait_for_worker(
                  Stop it, or it takes clients of your application"
             ));
             strangers.insert(name);
-        }
-        // Only a worker can have sent options.
-        if warn_at.take_if(|at| *at <= Instant::now()).is_some() && cluster.options().is_empty() {
-            warn(&format!(
-                "your application is NOT on Flotilla so far: no worker has connected in {} s.\n  \
-                 If it is still starting, wait. Otherwise, its own port serves clients without the \
-                 cluster.\n  {}\n",
-                PATIENCE.as_secs(),
-                cure(launch)
-            ));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -92,12 +145,17 @@ pub(super) fn show_options(options: &str) {
 }
 
 /// `node` has the worker. All clients notice the crash of that node, whichever node they are on.
-pub(super) fn greet(cluster: &Cluster, clients: &ClientPort, node: &str) {
-    let url = cluster.url("http", clients.address);
-    let mut rows = vec![
-        ("Clients", format!("your own port as before, or {url}")),
-        ("Status", format!("http://{}/", cluster.admin.address)),
-    ];
+pub(super) async fn greet(cluster: &Cluster, node: &str) {
+    // The worker writes its note when it reads its welcome.
+    let deadline = Instant::now() + PORT_CHECK_INTERVAL;
+    while cluster.worker_note().is_none() && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+    }
+    let program = cluster.worker_note().map(|note| ("Program", escape(&note.program)));
+    let url = cluster.url("http", cluster.clients.address);
+    let mut rows = Vec::from_iter(program);
+    rows.push(("Clients", format!("your own port as before, or {url}")));
+    rows.push(("Status", format!("http://{}/", cluster.admin.address)));
     if let Some(file) = cluster.token_secret_file() {
         rows.push(("Tokens", format!("HS256, with the secret in {}", file.display())));
     }
@@ -124,7 +182,7 @@ pub(super) async fn explain_detached_worker(cluster: &Cluster, tree: &ProcessTre
 }
 
 /// For an application that never was a worker. `was_stopped` says that `try` has received a signal.
-pub(super) fn explain_failure(cluster: &Cluster, status: ExitStatus, was_stopped: bool) {
+pub(super) fn explain_failure(status: ExitStatus, was_stopped: bool) {
     let verdict = "your application has NOT run on Flotilla";
     warn(&if was_stopped {
         format!("{verdict}: no worker has connected")
@@ -135,14 +193,7 @@ pub(super) fn explain_failure(cluster: &Cluster, status: ExitStatus, was_stopped
              {CURE_FOR_DETACHING}"
         )
     } else {
-        let ports = [&cluster.admin, &cluster.workers, &cluster.push];
-        let [admin, gateway, push] = ports.map(|it| it.address.port());
-        format!(
-            "{verdict}: the command has failed ({status}). Its own output has the cause.\n  \
-             If it needs port {admin}, {gateway} or {push}, move admin.address, gateway.address or \
-             push.address:\n      {}",
-            other_port("admin.address", cluster.admin.address)
-        )
+        format!("{verdict}: the command has failed ({status}). Its own output has the cause.")
     });
 }
 

@@ -41,18 +41,18 @@ fn login_warnings(findings: &[Finding]) -> impl Iterator<Item = String> {
     refused.into_iter().chain(failed)
 }
 
-/// Has a placeholder unless the name is safe to paste into a shell.
+/// Watches all events unless the name is safe to paste into each shell.
 fn watch_command(name: &str) -> String {
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "_-.:/ ".contains(it);
     let is_safe = name.chars().all(is_plain)
         && !name.starts_with('-')
         && quote(name) == format!("\"{name}\"");
-    let argument = match (is_safe, name.contains(' ')) {
-        (true, false) => name.to_owned(),
-        (true, true) => format!("'{name}'"),
-        (false, _) => "NAME".to_owned(),
+    let filter = match (is_safe, name.contains(' ')) {
+        (true, false) => format!(" --event {name}"),
+        (true, true) => format!(" --event '{name}'"),
+        (false, _) => String::new(),
     };
-    format!("flotilla watch --all --event {argument}")
+    format!("flotilla watch --all{filter}")
 }
 
 /// Sums the counts of all nodes. The names with the most events come first.
@@ -113,7 +113,7 @@ mod tests {
             assert_eq!(watch_command(name), format!("flotilla watch --all --event {argument}"));
         }
         for name in ["a;b", "$(a)", "it's", "--help", "All is well", &"a".repeat(100)] {
-            assert!(watch_command(name).ends_with("--event NAME"), "{name}");
+            assert_eq!(watch_command(name), "flotilla watch --all", "{name}");
         }
     }
 }

@@ -217,6 +217,7 @@ impl ServiceStatus {
         }
         status.table_warnings.extend(GatewayReport::wait_warnings(&gateways));
         let has_workers = gateways.iter().any(|(_, gateway)| gateway.cluster_workers > 0);
+        let last_loss = gateways.iter().filter_map(|(_, it)| it.last_loss.clone()).min();
         for (node, gateway) in gateways {
             if gateway.client_waits() {
                 status.problems.push(format!("{node} has no worker, and clients wait for one"));
@@ -228,7 +229,14 @@ impl ServiceStatus {
             }
             gateway.workers.into_iter().for_each(|worker| status.add_worker(&node, worker));
         }
-        if !has_workers && status.workers.is_empty() && status.problems.is_empty() {
+        let lacks_workers = !has_workers && status.workers.is_empty();
+        if let Some((since, name)) = last_loss.filter(|_| lacks_workers) {
+            status.warnings.push(format!(
+                "no worker is connected, because {name:?} has crashed or lost its link {} s ago. \
+                 Its own output has the error",
+                since.as_secs()
+            ));
+        } else if lacks_workers && status.problems.is_empty() {
             status.warnings.push("no worker is connected to any node".to_owned());
         }
         status.workers.sort_by(|a, b| a.name.cmp(&b.name));

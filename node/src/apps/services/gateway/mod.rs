@@ -135,6 +135,8 @@ pub(crate) struct Gateway {
     waited_in_vain_at: Mutex<Option<Instant>>,
     /// When this node has lost its last workers, the newest first.
     worker_losses: Mutex<Vec<Instant>>,
+    /// See [`GatewayReport::last_loss`].
+    last_loss: Mutex<Option<(Instant, String)>>,
     /// Cancelled when the workers must leave this node, because it stops.
     stopping: CancellationToken,
     /// Until when a node that stops waits for its workers.
@@ -227,6 +229,7 @@ impl Gateway {
             has_waited_in_vain: AtomicBool::new(false),
             waited_in_vain_at: Mutex::default(),
             worker_losses: Mutex::default(),
+            last_loss: Mutex::default(),
             stopping: CancellationToken::new(),
             workers_deadline: Mutex::new(Instant::now()),
         });

@@ -39,6 +39,8 @@ pub(crate) struct GatewayReport {
     pub(crate) login_waits: Vec<(u64, Duration)>,
     /// The workers that this node has lost within `LOSS_WINDOW`.
     pub(crate) recent_losses: u64,
+    /// When this node has lost a worker, and its name, unless another worker has linked since.
+    pub(crate) last_loss: Option<(Duration, String)>,
     /// The setting `gateway.one_process`.
     pub(crate) has_one_process: bool,
 }
@@ -118,6 +120,7 @@ impl Gateway {
         let is_recent = lock(&self.waited_in_vain_at).is_some_and(|at| at.elapsed() < RETRY_TIME);
         let recent_losses =
             lock(&self.worker_losses).partition_point(|at| at.elapsed() < LOSS_WINDOW) as u64;
+        let last_loss = lock(&self.last_loss).clone().map(|(at, name)| (at.elapsed(), name));
         let expected = self.io.cluster().events.expected_wait(Instant::now());
         let mut waits = self.long_waits();
         waits.retain(|it| it.queued >= LONG_WAIT || it.answered > expected);
@@ -137,6 +140,7 @@ impl Gateway {
             has_turned_away: is_recent && cluster_workers == 0,
             // A reloader such as nodemon kills the worker at each save.
             recent_losses: if self.node.trial.is_some() { 0 } else { recent_losses },
+            last_loss,
             has_one_process: self.node.has_one_process,
         }
     }
@@ -190,8 +194,9 @@ impl Gateway {
         Table::WORKER_ACKS.usage(most.unwrap_or(0) as u64, MAX_AWAITED_ACKS as u64)
     }
 
-    pub(super) fn count_lost_worker(&self) {
+    pub(super) fn count_lost_worker(&self, name: &str) {
         WORKERS_LOST.add(1);
+        *lock(&self.last_loss) = Some((Instant::now(), name.chars().take(64).collect()));
         let mut losses = lock(&self.worker_losses);
         losses.insert(0, Instant::now());
         losses.truncate(MAX_KEPT_LOSSES);

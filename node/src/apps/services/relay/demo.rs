@@ -61,10 +61,11 @@ pub(crate) fn register(io: &Io, listen: SocketAddr) {
 /// The members of the cluster, as this node sees them.
 fn members(io: &Io) -> Vec<Member> {
     let (cluster, raft) = (io.cluster(), io.cluster().raft());
+    let leader = raft.leader().filter(|_| raft.current_status() != Status::Fenced);
     let members = raft.members().into_iter().map(|member| {
         let own = member.node == raft.node_id();
         let up = own || cluster.is_connected_to(member.node);
-        Member { name: member.name, up, leader: up && raft.leader() == Some(member.node), own }
+        Member { name: member.name, up, leader: up && leader == Some(member.node), own }
     });
     members.collect()
 }

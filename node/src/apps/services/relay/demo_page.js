@@ -49,6 +49,8 @@
   /** When the connection was lost, until the page knows at which node it has arrived. */
   let lostAt = /** @type {number | undefined} */ (undefined);
   let retry = /** @type {ReturnType<typeof setTimeout> | undefined} */ (undefined);
+  /** The attempts that have failed since a node has last described the cluster. */
+  let failures = 0;
 
   /** @param {number} pause */
   function tryNextNode(pause) {
@@ -81,8 +83,10 @@
       if (String(reason) !== "forced close") host = "";
     });
     socket.on("connect_error", (error) => {
-      if (error.message === "Invalid namespace" && hasDemo && addresses.size === 0) becomePlainChat();
-      else tryNextNode(300);
+      if (error.message === "Invalid namespace" && hasDemo && addresses.size === 0) return becomePlainChat();
+      failures += 1;
+      showMembers(members);
+      tryNextNode(300);
     });
     socket.on("tick", countTick);
     socket.on("presence", showOnline);
@@ -126,7 +130,9 @@
     const { engine } = socket.io;
     while (engine.readyState === "open") {
       try {
-        showMembers(await socket.timeout(SILENCE_MS).emitWithAck("nodes"));
+        const seen = await socket.timeout(SILENCE_MS).emitWithAck("nodes");
+        failures = 0;
+        showMembers(seen);
       } catch {
         engine.close();
         return;
@@ -141,13 +147,17 @@
     const byName = new Map([...seen].sort((a, b) => Number(a.up) - Number(b.up)).map((member) => [member.name, member]));
     const before = new Map(members.map((member) => [member.name, member]));
     members = [...byName.values()].sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+    // A node without a quorum refuses the page, so no node has taken it after a whole round.
+    const lacksQuorum = socket.connected
+      ? members.filter(({ up }) => up).length * 2 <= members.length
+      : members.length > 0 && (lackedQuorum || failures > members.length);
+    if (lacksQuorum) members = members.map((member) => ({ ...member, leader: false }));
     for (const { name, up, leader, own } of members) {
       const old = before.get(name);
       if (old && old.up !== up) report(`${name} is ${up ? "back" : "down"}.`);
       if (leader && !old?.leader) report(`${name} leads the cluster.`);
       if (own && !old?.own) reportArrival(name);
     }
-    const lacksQuorum = socket.connected && members.filter(({ up }) => up).length * 2 <= members.length;
     if (lacksQuorum && !lackedQuorum) report("Most nodes are down. Messages need a majority of the voting nodes.");
     lackedQuorum = lacksQuorum;
     $("nodes").replaceChildren(...members.map(tile));
@@ -157,11 +167,11 @@
 
   /** @param {Member} member */
   function tile({ name, up, leader, own }) {
-    const role = !up ? "down" : leader ? "leader" : "follower";
+    const role = !up ? "down" : failures > 0 ? "unknown" : leader ? "leader" : "follower";
     const made = element("div", `tile ${role}${own ? " own" : ""}`, element("b", "", name));
     const last = lastTicks.get(name);
     made.append(
-      element("span", "role", leader ? "★ leader" : role),
+      element("span", "role", role === "leader" ? "★ leader" : role),
       element("span", "", last ? `tick ${last.number}` : ""),
       element("span", "mark", own ? "this page" : ""),
     );
@@ -253,17 +263,24 @@
 
   /** What the cluster knows about this user. */
   let joined = /** @type {Identity | undefined} */ (undefined);
-  /** The ids of own messages that have neither come back nor been acknowledged. */
-  const unshown = /** @type {Set<string | undefined>} */ (new Set());
+  /** What the user has last submitted. The form may have half of the next choice. */
+  let chosen = { name: "", room: "", team: "" };
+  /** The placeholders of own messages that have neither come back nor been acknowledged, by id. */
+  const unshown = /** @type {Map<string | undefined, HTMLElement>} */ (new Map());
+
+  const valueOf = (/** @type {string} */ id) => $(id).value.trim();
+  const readForm = () => ({ name: valueOf("name"), room: valueOf("room"), team: valueOf("team") });
+  const ownNode = () => (hasDemo ? members.find(({ own }) => own)?.name : host);
 
   async function enter() {
-    const [name, room, team] = ["name", "room", "team"].map((id) => $(id).value.trim());
+    const { name, room, team } = chosen;
     try {
       if (joined && joined.room !== room) await ask("leave", joined.room);
       await Promise.all([ask("login", name), hasDemo && ask("team", team), ask("join", room), hasDemo && goOnline(name)]);
       joined = { name, room, team };
       sessionStorage.setItem("name", name);
       sessionStorage.setItem("team", team);
+      if (room !== roomOfAddress()) history.replaceState(null, "", `?${new URLSearchParams({ room })}`);
       const others = (await ask("who", room)).length - 1;
       note(`You are ${name} in ${room}, with ${others} other${others === 1 ? "" : "s"}.${hasDemo ? ` Your team is ${team}.` : ""}`);
     } catch (error) {
@@ -273,10 +290,16 @@
 
   /** @param {string} text @param {Identity} sender */
   async function say(text, { name, room }) {
-    const [choice, user] = [$("to").value, $("user").value.trim()];
+    const [choice, user] = [$("to").value, valueOf("user")];
+    if (choice === "user" && online && !online.has(user)) return note(`Not sent, because ${user} is not online: ${text}`);
+    const id = randomText();
+    const placeholder = element("li", "note pending", `Sending: ${text}`);
+    unshown.set(id, placeholder);
+    append(placeholder);
+    // The label must name the node that takes the message.
+    while (!socket.connected || !ownNode()) await new Promise((resolve) => setTimeout(resolve, 100));
     /** @type {Message} */
-    const message = { from: name, text, node: members.find(({ own }) => own)?.name ?? host, id: randomText() };
-    unshown.add(message.id);
+    const message = { from: name, text, node: ownNode() ?? host, id };
     try {
       if (choice === "room") {
         await ask("room", room, message);
@@ -288,12 +311,13 @@
       // The sender need not be among the recipients.
       if (unshown.has(message.id)) showMessage(message);
     } catch (error) {
-      if (unshown.delete(message.id)) note(`Not confirmed (${/** @type {Error} */ (error).message}): ${text}`);
+      if (unshown.delete(id)) placeholder.replaceWith(element("li", "note", `Not confirmed (${/** @type {Error} */ (error).message}): ${text}`));
     }
   }
 
   /** @param {Message} message */
   function showMessage({ from, text, node, to, id }) {
+    unshown.get(id)?.remove();
     unshown.delete(id);
     const team = /^team (red|blue)$/.exec(to ?? "")?.[1] ?? "";
     const recipient = to ? element("em", team, `to ${to}`) : "";
@@ -312,11 +336,17 @@
   }
 
   $("name").value = sessionStorage.getItem("name") ?? `guest-${randomText().slice(0, 4)}`;
-  $("room").value = new URLSearchParams(location.search).get("room") ?? "lobby";
+  const roomOfAddress = () => new URLSearchParams(location.search).get("room")?.trim() || "lobby";
+  $("room").value = roomOfAddress();
   $("team").value = sessionStorage.getItem("team") ?? "red";
-  $("team").addEventListener("change", enter);
+  chosen = readForm();
+  $("team").addEventListener("change", () => {
+    chosen.team = valueOf("team");
+    void enter();
+  });
   $("who").addEventListener("submit", (event) => {
     event.preventDefault();
+    chosen = readForm();
     void enter();
   });
   $("to").addEventListener("change", () => {
@@ -326,9 +356,9 @@
   $("say").addEventListener("submit", (event) => {
     event.preventDefault();
     const text = $("text").value.trim();
-    if (!text || !joined) return;
+    if (!text) return;
     $("text").value = "";
-    void say(text, joined);
+    void say(text, joined ?? chosen);
   });
   listen();
 })();

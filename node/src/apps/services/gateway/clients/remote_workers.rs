@@ -156,6 +156,7 @@ impl Gateway {
         has_moved: bool,
     ) -> Option<(WorkerId, Arc<Notify>)> {
         let (id, wake) = self.router().link_worker(channel, abilities, has_moved)?;
+        *lock(&self.last_loss) = None;
         self.route(|router, _| router.workers.set_details(id, abilities, namespaces));
         for (old, _) in workers.extract_if(|_, worker| worker.id == id) {
             self.notify(old.node, old, 0, NoticeContent::Closed);

@@ -161,7 +161,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
             }
             let cause = end.cause();
             if cause != EndCause::Other && !agent.link.phase.is_stopping() {
-                gateway.count_lost_worker();
+                gateway.count_lost_worker(&agent.link.hello.name);
             }
             // This worker dials another node after the close, and may number no calls.
             if has_left && gateway.stopping.is_cancelled() {

@@ -1,0 +1,23 @@
+// Development tools that have a Socket.IO server of their own, which is not the application's.
+"use strict";
+
+const TOOL_FILE =
+  /[\\/]node_modules[\\/](browser-sync|browser-sync-ui|cypress|gatsby|karma|testem|webpack-dashboard)[\\/](?!.*node_modules)/;
+/** Enough for the frames of this package, of Socket.IO, and of an instrumentation. */
+const FRAMES = 12;
+
+/** @param {string | null | undefined} file */
+const isOfTool = (file) => TOOL_FILE.test(file ?? "");
+
+/** Whether the code that creates a server now belongs to such a tool. */
+function isCalledByTool() {
+  const { stackTraceLimit } = Error;
+  Error.stackTraceLimit = FRAMES;
+  const frames = String(new Error().stack).split("\n").slice(1);
+  Error.stackTraceLimit = stackTraceLimit;
+  return isOfTool(
+    frames.find((frame) => !frame.includes(__dirname.slice(0, -3)) && !/[\\/]socket\.io[\\/]/.test(frame)),
+  );
+}
+
+module.exports = { isCalledByTool, isOfTool };
