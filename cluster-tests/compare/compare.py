@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import quiet
+import wide
 from crowd import Cluster
 from nodes import environment, flatten, free_port, init_settings, start_nodes, wait_for_page
 from processes import HERE, OFFICIAL, start_redis, start_synced_redis, started
@@ -84,6 +85,9 @@ class Contestant:
     def __init__(self, name, nodes, command=None, namespace=(), binary: str | None = None, settings: tuple = ()):
         self.name, self.nodes, self.command, self.namespace = name, nodes, command, namespace
         self.binary, self.settings = binary, settings
+        # Environment variables: for the servers of a peer, and for a job that emits to the running servers.
+        self.variables: dict[str, str] = {}
+        self.job_variables: dict[str, str] = {}
         # The processes that outlive a round, and the arguments that tell `bench` about them.
         self.kept = contextlib.ExitStack()
         self.kept_servers: list[str] = []
@@ -147,8 +151,8 @@ class Contestant:
         if self.command is None:
             nodes = start_nodes(running, self.binary or options.flotilla, self.nodes, ["apps=relay", *self.settings])
             return [*measured([node.url for node in nodes], [node.pid for node in nodes]), *self.namespace]
-        pids, variables = self.redis(running)
-        env = environment() | variables
+        pids, self.job_variables = self.redis(running)
+        env = environment() | self.variables | self.job_variables
         urls = []
         for _ in range(self.nodes):
             port = free_port()
@@ -199,12 +203,18 @@ class Gateway(Contestant):
     def servers(self, running, options):
         key = secrets.token_hex(16)
         settings = ["apps=gateway", "gateway.address=127.0.0.1:0", f"gateway.keys={json.dumps([key])}"]
-        settings += [FSYNC, *self.application_settings(options)]
+        settings += [FSYNC, *self.application_settings(options), *self.settings]
+        settings += ["push.address=127.0.0.1:0"] if options.wide is not None else []
         nodes = start_nodes(running, self.binary or options.flotilla, self.nodes, settings)
-        env = environment() | {"WORKERS": str(self.workers), "PYTHONPATH": str(self.workers / "python")}
+        packages = {"WORKERS": str(self.workers), "PYTHONPATH": str(self.workers / "python")}
+        push_urls = ",".join(f"http://{node.addresses.get('push')}" for node in nodes)
+        self.job_variables = packages | {"FLOTILLA_PUSH_URL": push_urls}
+        env, scheme = environment() | packages, "ws"
+        if certificate := self.variables.get("TLS_CERTIFICATE"):
+            env["NODE_EXTRA_CA_CERTS"], scheme = certificate, "wss"
         pids = [node.pid for node in nodes]
         for node in nodes:
-            port, link = free_port(), {"FLOTILLA_URL": f"ws://{node.addresses['gateway']}", "FLOTILLA_KEY": key}
+            port, link = free_port(), {"FLOTILLA_URL": f"{scheme}://{node.addresses['gateway']}", "FLOTILLA_KEY": key}
             link["FLOTILLA_HANDOVER"] = "seamless"
             pids.append(running.enter_context(started([*self.command(options), str(port)], port, env | link)))
             wait_for_page(node, "/metrics", "\nflotilla_workers 1")
@@ -241,6 +251,22 @@ def python(_options: argparse.Namespace) -> list[str]:
     return [str(HERE / ".venv/bin/python"), str(HERE / "relay.py")]
 
 
+def flask(mode: str) -> Callable[[argparse.Namespace], list[str]]:
+    return lambda _options: [str(HERE / ".venv/bin/python"), str(HERE / "relay_flask.py"), mode]
+
+
+def beside_redis(command: Callable[[argparse.Namespace], list[str]]) -> tuple[Contestant, Contestant]:
+    return Gateway("Flotilla", 3, command), Contestant("Redis", 3, command)
+
+
+WIDE_PAIRS = {
+    "node": beside_redis(official),
+    "tls": beside_redis(official),
+    "asyncio": beside_redis(python),
+    "threads": beside_redis(flask("threading")),
+    "gevent": beside_redis(flask("gevent")),
+    "rust": (Contestant("Flotilla", 3, settings=(FSYNC,)), Contestant("Redis", 3, socketioxide)),
+}
 CONTESTANTS = [
     Contestant("1 Flotilla, direct", 1, namespace=DIRECT),
     Contestant("1 Flotilla, replicated", 1),
@@ -348,11 +374,14 @@ def main():
     parser.add_argument("--scenario", help="names, with commas between them")
     parser.add_argument("--manual", action="store_true", help="only the manual's figures besides --headline")
     parser.add_argument("--headline", action="store_true", help="only the pairs of the summary, with their main loads")
+    parser.add_argument("--wide", nargs="?", const="", metavar="REGEX", help="the wide table, or some of its rows")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3)
     parser.add_argument("--only", default="", help="a regular expression for the names of the columns")
     parser.add_argument("--pin", action="store_true", help="servers on one core, the load generator on another")
     options = parser.parse_args()
+    if options.wide is not None:
+        return wide.print_table(WIDE_PAIRS, options)
     options.loads = selected_loads(options)
     contestants = [c for c in CONTESTANTS if re.search(options.only, c.name)]
     contestants = [c for c in contestants if c.name in options.loads or not options.loads]

@@ -2,14 +2,19 @@
 // With REDIS_STREAMS_URL, it has the Redis Streams adapter and connection state recovery.
 // With FLOTILLA_URL, the same application is a worker of a node, with the package in the folder WORKERS.
 
+import { randomBytes } from "node:crypto";
+import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
+import { createServer as createSecureServer } from "node:https";
 import { createAdapter } from "@socket.io/redis-adapter";
 import { createAdapter as createStreamsAdapter } from "@socket.io/redis-streams-adapter";
 import { createClient } from "redis";
 
 const { FLOTILLA_URL, REDIS_URL: url, REDIS_STREAMS_URL, WORKERS = "../../workers" } = process.env;
 const { Server } = await import(FLOTILLA_URL ? `${WORKERS}/node/index.mjs` : "socket.io");
-const http = createServer();
+const { TLS_CERTIFICATE, TLS_KEY = "" } = process.env;
+const tls = TLS_CERTIFICATE && { cert: readFileSync(TLS_CERTIFICATE), key: readFileSync(TLS_KEY) };
+const http = tls ? createSecureServer(tls) : createServer();
 const options = { pingInterval: Number(process.env.PING_INTERVAL_MS ?? 25_000) };
 if (url !== undefined) {
   const publisher = createClient({ url, commandOptions: { timeout: 0 } });
@@ -66,5 +71,34 @@ io.of("/login")
     const { team } = socket.handshake.auth;
     (team ? io.to(team) : socket.to("team")).emit("online", socket.data.user);
   });
+
+// The calls of the wide table.
+const calls = io.of("/calls").on("question", (ack) => ack(1));
+/** @type {string[] | undefined} */
+let strangers;
+calls.on("connection", (socket) => {
+  const { crowd, team } = socket.handshake.auth;
+  socket.join([crowd, team]);
+  socket.setSession?.({ team });
+  const all = calls.in(crowd);
+  /** The ack of `serverSideEmit` follows the work of the other servers. @param {typeof all} selected */
+  const joinAndLeave = (selected) => {
+    selected.socketsJoin("game");
+    selected.socketsLeave("game");
+    return calls.serverSideEmitWithAck("question");
+  };
+  const handlers = {
+    fetch: () => all.fetchSockets(),
+    "join-all": () => joinAndLeave(all),
+    "long-except"() {
+      strangers ??= Array.from({ length: 20_000 }, () => randomBytes(15).toString("base64url"));
+      return joinAndLeave(all.except(strangers));
+    },
+    ask: () => all.timeout(20_000).emitWithAck("question"),
+    filter: () => (FLOTILLA_URL ? calls.session({ team }) : calls.to(team)).emit("msg", team),
+    "server-side": () => calls.serverSideEmitWithAck("question"),
+  };
+  for (const [name, handler] of Object.entries(handlers)) socket.on(name, async (ack) => ack(Boolean(await handler())));
+});
 
 http.listen(Number(process.argv[2]), "127.0.0.1");

@@ -45,6 +45,17 @@ async def dm(sid: str, recipient: str, data: object) -> None:
     await sio.emit("msg", data, to=recipient, ignore_queue=bool(url) and recipient == sid)
 
 
+@sio.on("close-room", namespace="/calls")
+async def close_room(sid: str) -> None:
+    await sio.enter_room(sid, f"game {sid}", "/calls")
+    await sio.close_room(f"game {sid}", "/calls")
+
+
+@sio.on("ignore-queue", namespace="/calls")
+async def ignore_queue(sid: str) -> None:
+    await sio.emit("msg", sid, to=sid, namespace="/calls", ignore_queue=True)
+
+
 app = web.Application()
 sio.attach(app)
 web.run_app(app, host="127.0.0.1", port=int(sys.argv[1]), print=None, shutdown_timeout=1)

@@ -185,6 +185,22 @@ test("a batch keeps its key through 429, 503, 504 and a lost connection", async 
   );
 });
 
+test("volatile emits share a batch without a key, and go singly to a node that refuses it", async (t) => {
+  const { url, calls } = await standIn(t, [[202], [200], [400, "NotReplicated"]]);
+  const emitter = new Emitter({ url, key });
+  await Promise.all([..."abCde"].map((name) => (name === "C" ? emitter : emitter.volatile).emit(name)));
+  assert.deepEqual(
+    calls.map(({ key, body }) => [Boolean(key), body.event ?? body.calls.map(({ emit }) => emit.event).join("")]),
+    [
+      [false, "ab"],
+      [true, "C"],
+      [false, "de"],
+      [false, "d"],
+      [false, "e"],
+    ],
+  );
+});
+
 test("after its timeout, a call says whether it may have happened", async (t) => {
   const { url } = await standIn(t, [[503, "NoQuorum"], [0]]);
   const emitter = new Emitter({ url, key, timeout: 0 });

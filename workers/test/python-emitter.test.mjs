@@ -51,6 +51,39 @@ emitter.emit("end")`;
     ]);
   });
 
+  await t.test("batch() keeps the order, and a refused call does not affect the others", async (t) => {
+    const code = `
+import asyncio, os
+import flotilla_socketio as socketio
+from flotilla_socketio.flask import SocketIO
+from flotilla_worker.push import PushClient
+ann, requests, call = os.environ["ANN"], [], PushClient.call
+PushClient.call = lambda *args: (requests.append(args[1]), call(*args))[1]
+for job in socketio.Emitter(), socketio.RedisManager("redis://", write_only=True), SocketIO(message_queue="redis://"):
+    with job.batch(), job.batch():
+        for number in range(1500):
+            job.emit("n", number, to=ann)
+async def main():
+    manager = socketio.AsyncRedisManager("redis://", write_only=True)
+    async with manager.batch():
+        for number in range(1500):
+            await manager.emit("n", number, to=ann)
+asyncio.run(main())
+assert requests == ["batch"] * 8, requests
+emitter = socketio.Emitter()
+try:
+    with emitter.batch():
+        emitter.enter_room(os.environ["BOB"], "/", "late")
+        emitter.emit("lost", session={"team": 7}, namespace="no slash")
+        emitter.emit("kept", to="late")
+        1 / 0
+except socketio.PushError as error:
+    assert "1 of the last" in error.__notes__[0]
+    emitter.emit("end")`;
+    const numbers = Array.from({ length: 6000 }, (_, index) => ["n", index % 1500]);
+    assert.deepEqual(await eventsOf(t, code), [numbers, [["kept"]]]);
+  });
+
   await t.test("a hint of the node becomes one warning", async (t) => {
     const code = `
 from flotilla_worker import Emitter

@@ -61,6 +61,10 @@ test("an emit reaches exactly its target, from any node", async (t) => {
   assert.deepEqual(await heardBy(nodes[0], clients), [[], [], []]);
   assert.equal((await call(nodes[0], "emit", { ...note({ rooms: ["galley"] }, "v"), volatile: true })).status, 202);
   await until("the volatile emit", () => clients[2].heard.includes("v"));
+  const calls = ["nobody", "galley"].map((room) => ({ emit: { ...note({ rooms: [room] }, "w"), volatile: true } }));
+  assert.equal((await call(nodes[0], "batch", { calls: [...calls, { emit: note({ rooms: ["galley"] }) }] })).status, 400);
+  assert.equal((await call(nodes[0], "batch", { calls })).status, 202);
+  await until("the volatile batch", () => clients[2].heard.includes("w"));
 });
 
 test("ask returns the acks with their sockets, users and binary data, and says if one is missing", async (t) => {

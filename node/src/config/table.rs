@@ -247,7 +247,7 @@ settings! {
     "session.auth_field" => base.session.auth_field;
     /// For the source `query`: parameter with the token, or with a whole cookie header
     "session.query_parameter" => base.session.query_parameter, bounds = "no parameter of Engine.IO";
-    /// Session keys that emits often filter by. With the HTTP API, tokens or workers, `user` is
+    /// Session keys whose filters are fast in all calls, and help recovery. With the HTTP API, tokens or workers, `user` is
     /// always indexed. May differ between nodes
     "session.index" => base.session.index, bounds = "up to 64 keys";
     /// For the source `cookie`: name of the cookie

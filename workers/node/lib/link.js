@@ -420,9 +420,14 @@ class Link {
 
   #sendMessage() {
     const head = `[${this.#attachments.length}`;
+    const isCorked = this.#attachments.length > 0;
+    if (isCorked) this.#ws.socket.cork();
     if (this.#earlierParts.length === 0) this.#ws.send(`${head}${this.#frames}]`);
     else this.#ws.send([head, ...this.#earlierParts.splice(0), `${this.#frames}]`]);
-    if (this.#attachments.length > 0) for (const attachment of this.#attachments.splice(0)) this.#ws.send(attachment);
+    if (isCorked) {
+      for (const attachment of this.#attachments.splice(0)) this.#ws.send(attachment);
+      this.#ws.socket.uncork();
+    }
     this.#frames = "";
     this.#bytes = 0;
   }

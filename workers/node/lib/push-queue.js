@@ -144,9 +144,10 @@ class PushQueue {
   #takeBatch() {
     let count = 0;
     let bytes = 0;
+    const isKeyed = this.#canHaveKey(this.#waiting[0]);
     for (const call of this.#waiting) {
       bytes += call.bytes;
-      if (count === MAX_BATCH_CALLS || bytes > MAX_BATCH_BYTES || !this.#canHaveKey(call)) break;
+      if (count === MAX_BATCH_CALLS || bytes > MAX_BATCH_BYTES || this.#canHaveKey(call) !== isKeyed) break;
       count += 1;
     }
     return this.#waiting.splice(0, Math.max(count, 1));
@@ -157,18 +158,18 @@ class PushQueue {
    * @returns {Promise<void>}
    */
   async #send(calls) {
-    const isKeyed = calls.every((call) => this.#canHaveKey(call));
+    const isKeyed = this.#canHaveKey(calls[0]);
     const isBatch = calls.length > 1;
-    if (isBatch && !isKeyed) return this.#sendHalves(calls);
+    if (calls.some((call) => this.#canHaveKey(call) !== isKeyed)) return this.#sendHalves(calls);
     const last = calls[calls.length - 1];
     const [name, body] = isBatch
       ? ["batch", `{"calls":[${calls.map((call) => `{"${call.name}":${call.body}}`)}]}`]
       : [last.name, last.body];
     const error = await this.#client.post(name, body, isKeyed, last.calledAt);
     // Every node refuses a bad request, so an earlier attempt without an answer has not happened either.
-    if (isKeyed && error && (error.happened === "no" || error.status === 400)) {
+    if (error && (error.happened === "no" || error.status === 400)) {
       if (isBatch && STATUSES_OF_ONE_CALL.includes(error.status ?? 0)) return this.#sendHalves(calls);
-      if (error.code === "NotReplicated" && name === "emit") {
+      if (isKeyed && error.code === "NotReplicated" && name === "emit") {
         const [oldest] = this.#directNamespaces.add(last.namespace);
         if (this.#directNamespaces.size > MAX_DIRECT_NAMESPACES) this.#directNamespaces.delete(oldest);
         return this.#send(calls);

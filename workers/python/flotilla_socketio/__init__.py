@@ -2,9 +2,16 @@
 
 import gc
 import importlib
-import importlib.util
+import sys
 from collections.abc import Callable
 from typing import Any
+
+# `python -m flotilla_socketio` only starts a command, and needs none of the imports below.
+if sys.argv[:1] == ["-m"] and sys.orig_argv[-len(sys.argv)] == __name__:
+    from .__main__ import main
+
+    main(sys.argv[1:])
+    sys.exit()
 
 try:
     import socketio  # type: ignore[import-untyped]
@@ -77,9 +84,16 @@ def install() -> None:
             launch.expect_server()
     for replacement in (ASGIApp, AsyncServer, Server, WSGIApp, *MANAGERS.values()):
         setattr(socketio, replacement.__name__, replacement)
-    if importlib.util.find_spec("flask_socketio"):
-        flask = importlib.import_module(".flask", __name__)
-        vars(flask.flask_socketio).update({name: getattr(flask, name) for name in flask.__all__})
+    patching.after_import("flask_socketio", _install_for_flask)
+
+
+def _install_for_flask() -> None:
+    # That module may itself be importing Flask-SocketIO.
+    flask = importlib.import_module(".flask", __name__)
+    if hasattr(flask, "install"):
+        flask.install()
+    else:
+        vars(flask).update(_installs_itself=True)
 
 
 # The command's hook asks for this if it has only started with the import of python-socketio above.

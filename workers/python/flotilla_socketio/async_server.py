@@ -11,6 +11,7 @@ from typing import Any
 from socketio import asgi, async_server  # type: ignore[import-untyped]
 
 from flotilla_worker import ConfigurationError
+from flotilla_worker.batch import without_blocking
 from flotilla_worker.emit_runs import EmitRuns
 from flotilla_worker.link import Uplink
 from flotilla_worker.payload import target_rooms
@@ -188,7 +189,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
             await kept.emit(event, data, namespace or "/", rooms, skip_sid, callback, direct)
             await self._pace(kept.bridge)
         elif emitter := self._pushing():
-            await asyncio.to_thread(emitter.emit, event, data, namespace, rooms, skip_sid, callback, session=session)
+            await without_blocking(emitter.emit, event, data, namespace, rooms, skip_sid, callback, session=session)
         elif bridge := self.bridge:
             bridge.emit(event, data, namespace or "/", rooms, skip_sid, callback, ignore_queue, session, direct)
             await self._pace(bridge)

@@ -9,6 +9,7 @@ from typing import Any
 from socketio import exceptions  # type: ignore[import-untyped]
 
 from flotilla_worker import AsyncEmitter, Emitter
+from flotilla_worker.batch import Batch
 from flotilla_worker.session import Filter, checked_filter, matches
 
 from . import process, two_servers
@@ -54,6 +55,7 @@ def prepare(options: dict[str, Any]) -> dict[str, Any]:
 class BaseServer:
     """Without a cluster, `bridge` is `None` and each call goes to python-socketio."""
 
+    batch = Batch
     bridge: Bridge | None = None
     # Whether the task that keeps the link has had its first turn.
     has_run = False

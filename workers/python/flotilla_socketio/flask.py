@@ -19,6 +19,7 @@ from flask_socketio import emit as original_emit
 from flask_socketio import send as original_send
 
 import flotilla_socketio
+from flotilla_worker.batch import Batch
 from flotilla_worker.members import RoomMember
 from flotilla_worker.presence import P, PresenceEvent, PresenceHandler, check_handler
 from flotilla_worker.session import Filter
@@ -149,6 +150,10 @@ class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
         """See `Server.drain`. As for `emit` of this class, the default is the main namespace."""
         return self.server.drain(sid, namespace, timeout=timeout)  # type: ignore[no-any-return]
 
+    def batch(self) -> Batch:
+        """See `Emitter.batch`."""
+        return Batch()
+
     def confirm_rooms(self) -> None:
         """See `Server.confirm_rooms`."""
         self.server.confirm_rooms()
@@ -166,3 +171,11 @@ class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
     def epoch(self, sid: str, namespace: str | None = None) -> int | None:
         """See `Server.epoch`."""
         return self.server.epoch(sid, namespace)  # type: ignore[no-any-return]
+
+
+def install() -> None:
+    vars(flask_socketio).update({name: globals()[name] for name in __all__})
+
+
+if globals().get("_installs_itself"):
+    install()

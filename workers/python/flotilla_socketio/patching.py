@@ -1,10 +1,12 @@
 """Wraps the functions of other packages, and finds those that gevent or eventlet have replaced."""
 
+import copy
 import functools
 import importlib
 import importlib.util
 import sys
 from collections.abc import Callable
+from importlib.machinery import ModuleSpec
 from typing import Any
 
 _wrapped: set[str] = set()
@@ -21,6 +23,33 @@ def wrap(module: str, path: str, wrapper: Callable[[Any], Callable[..., Any]]) -
     replacement = functools.wraps(original)(wrapper(original))
     # A built-in function does not become a method when a class takes it as an attribute.
     setattr(owner, name, replacement if owners else staticmethod(replacement))
+
+
+class ImportWatcher:
+    def __init__(self, module: str, then: Callable[[], None]) -> None:
+        self._module, self._then = module, then
+        self._is_searching = False
+
+    def find_spec(self, name: str, *_: object) -> ModuleSpec | None:
+        if name != self._module or self._is_searching:
+            return None
+        self._is_searching = True
+        try:
+            spec: Any = importlib.util.find_spec(name)
+        finally:
+            self._is_searching = False
+        if spec:
+            spec.loader = copy.copy(spec.loader)
+            execute = spec.loader.exec_module
+            spec.loader.exec_module = lambda module: (execute(module), self._then())
+        return spec  # type: ignore[no-any-return]
+
+
+def after_import(module: str, then: Callable[[], None]) -> None:
+    if module in sys.modules:
+        then()
+    else:
+        sys.meta_path.insert(0, ImportWatcher(module, then))
 
 
 def unpatched(module: str, name: str) -> Any:

@@ -10,6 +10,7 @@ import socketio  # type: ignore[import-untyped]
 from socketio.async_pubsub_manager import AsyncPubSubManager  # type: ignore[import-untyped]
 
 from flotilla_worker import AsyncEmitter, Emitter
+from flotilla_worker.batch import Batch
 
 from .replaced_manager import choose_route
 from .settings import has_cluster, has_push, keeps_adapter, log
@@ -33,6 +34,8 @@ def warn_of_member(name: str) -> None:
 
 class ManagerMembers:
     """Has the options of a manager, and shows the sockets of its server. It needs neither the queue nor its package."""
+
+    batch = Batch
 
     def _take_options(self, original: Any, args: tuple[object, ...], options: dict[str, object]) -> None:
         defaults = {name: each.default for name, each in inspect.signature(original).parameters.items()}
@@ -135,7 +138,7 @@ def stand_in(original: type) -> type:
         return call
 
     methods = {name: redirected(name) for name in CALLS}
-    replacement: Any = type(original.__name__, (original,), {"__new__": create, **methods})
+    replacement: Any = type(original.__name__, (original,), {"__new__": create, "batch": Batch, **methods})
     return replacement  # type: ignore[no-any-return]
 
 

@@ -24,6 +24,8 @@ class Registry:
         self._server = server
         self._sockets: dict[tuple[str, str], Socket] = {}
         self._counts = Counter[str]()
+        # The rooms with members that are no strings, such as `7`, by namespace and name.
+        self._other_keys: dict[tuple[str, str], set[object]] = {}
 
     def get(self, sid: object, namespace: str) -> Socket | None:
         return self._sockets.get((namespace, sid)) if isinstance(sid, str) else None
@@ -83,6 +85,8 @@ class Registry:
                 for manager in self.managers:
                     manager.basic_enter_room(socket.sid, socket.namespace, room, eio_sid=socket.eio_sid)
                 socket.rooms[name] = room
+                if room != name:
+                    self._other_keys.setdefault((socket.namespace, name), set()).add(room)
 
     def leave(self, socket: Socket, room: object) -> None:
         with self.lock:
@@ -92,6 +96,10 @@ class Registry:
     def _remove_from(self, socket: Socket, room: object) -> None:
         for manager in self.managers:
             manager.basic_leave_room(socket.sid, socket.namespace, room)
+        if self._other_keys and room not in self.managers[0].rooms.get(socket.namespace, ()):
+            place = socket.namespace, room_name(room)
+            if keys := self._other_keys.pop(place, set()) - {room}:
+                self._other_keys[place] = keys
 
     def mirror(self, socket: Socket, name: str, is_member: bool) -> bool:
         """Follows a change that the cluster has made. Returns false if python-socketio refuses the room."""
@@ -116,20 +124,14 @@ class Registry:
             for name in names:
                 self.mirror(socket, name, True)
 
+    def _keys_of(self, namespace: str, name: str) -> tuple[object, ...]:
+        return name, *self._other_keys.get((namespace, name), ())
+
     def participants(self, namespace: str, rooms: Iterable[object]) -> list[Socket]:
         """Looks rooms up as python-socketio does, where the room `None` has all sockets."""
         with self.lock:
             index = self._server.manager.rooms.get(namespace, {})
             # A socket has the room `7` after its own join, but "7" after a join by another worker.
-            sids = {sid for room in rooms for key in {room, room_name(room)} for sid in index.get(key, ())}
+            keys = {key for room in rooms for key in (room, *self._keys_of(namespace, room_name(room)))}
+            sids = {sid for key in keys for sid in index.get(key, ())}
             return [socket for sid in sids if (socket := self.get(sid, namespace))]
-
-    def members(self, namespace: str, rooms: list[str] | None) -> list[Socket]:
-        """The sockets in any of `rooms`, or all for `None`."""
-        with self.lock:
-            return [
-                socket
-                for socket in self._sockets.values()
-                if socket.namespace == namespace
-                and (rooms is None or any(room == socket.sid or room in socket.rooms for room in rooms))
-            ]

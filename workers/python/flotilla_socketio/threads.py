@@ -6,6 +6,7 @@ asyncio and greenlets show this wait. For a thread, the system's view of it does
 
 import importlib
 import math
+import re
 import sys
 import threading
 import time
@@ -26,6 +27,10 @@ T = TypeVar("T")
 MAX_SLEEPING_PROBES, QUIET_PROBE_WEIGHT = 20, 4
 # A handler that has computed for so long counts as asleep.
 MAX_CPU_SECONDS = 0.02
+# The functions of Linux in which a thread sleeps, or waits for a socket.
+KERNEL_WAITS = re.compile(rb"poll|select|nanosleep|sk_wait|wait_woken|unix_stream|wait_for_(connect|more_packets)")
+# Seconds between two looks at these functions.
+WAIT_CHECK_INTERVAL = 0.001
 # After so many waiting handlers of one client in one turn, its remaining handlers start together.
 MAX_WAITS = 4
 
@@ -88,6 +93,14 @@ class Progress:
         self.is_running = is_runnable and (cpu or 0) - (self._first_cpu or 0) < MAX_CPU_SECONDS
         self.is_still = not is_runnable and cpu is not None and cpu == self._last_cpu
         self._last_cpu = cpu
+
+    def is_waiting(self) -> bool:
+        """Whether the thread sleeps or waits for a socket. A futex proves nothing: it may be the interpreter's lock."""
+        try:
+            with open(f"/proc/self/task/{self._native_id}/wchan", "rb", buffering=0) as wchan:
+                return KERNEL_WAITS.search(wchan.read()) is not None
+        except OSError:
+            return False
 
     def _read_state(self) -> tuple[bool, float | None]:
         """Whether the thread only lacks a core, and its CPU time. Only Linux tells."""
@@ -277,11 +290,20 @@ class Threads:
                 if self._has_unwritten_change:
                     self._write_changes()
                 probe_at = probe_at or time.monotonic() + 0.002
-                if self._settled.wait(probe_at - time.monotonic()) and time.monotonic() < probe_at:
+                if not self._settled.wait(min(probe_at - time.monotonic(), WAIT_CHECK_INTERVAL)):
+                    self._pass_waiting_jobs()
+                if time.monotonic() < probe_at:
                     continue
             self._probe()
             probe_at = time.monotonic() + interval
         self._has_unwritten_change = False
+
+    def _pass_waiting_jobs(self) -> None:
+        with self._lock:
+            watched = [(lane, lane.progress) for lane in self._active if lane.progress]
+        for lane, progress in watched:
+            if progress.is_waiting():
+                self._pass_by(lane, progress)
 
     def _probe(self) -> None:
         with self._lock:

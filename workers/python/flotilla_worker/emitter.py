@@ -1,11 +1,11 @@
 """Reaches clients from a process that is no worker, with the methods of python-socketio's write-only manager."""
 
-import asyncio
 import base64
 import functools
 from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, ParamSpec
 
+from .batch import Batch, Call, send_or_collect, without_blocking
 from .codec import arguments, encode
 from .guests import guests_of
 from .payload import room_name, room_names, target_rooms, to_json
@@ -42,6 +42,8 @@ class Emitter:
     The address of a message queue counts as no `url`, and its other arguments are ignored. `json` is a module
     with `dumps`. `timeout` limits the seconds for all attempts of one call.
     """
+
+    batch = Batch
 
     def __init__(
         self,
@@ -83,7 +85,7 @@ class Emitter:
         fields = {"to": target(namespace, target_rooms(to, room), skip_sid, session), "event": event}
         if args.attachments:
             fields["attachments"] = [base64.b64encode(attachment).decode() for attachment in args.attachments]
-        self._client().call("emit", f'{to_json(fields)[:-1]},"args":{args.text}}}')
+        self._call("emit", f'{to_json(fields)[:-1]},"args":{args.text}}}')
 
     def enter_room(
         self,
@@ -105,7 +107,7 @@ class Emitter:
 
     def close_room(self, room: object, namespace: str | None = None) -> None:
         name = room_name(room)
-        self._client().call("leave", to_json({"to": target(namespace, name, None, None), "rooms": [name]}))
+        self._call("leave", to_json({"to": target(namespace, name, None, None), "rooms": [name]}))
 
     def disconnect(
         self,
@@ -123,19 +125,22 @@ class Emitter:
 
     def revoke(self, user: str | int) -> None:
         """Ends the sockets of a user in all namespaces, and revokes the tokens that were issued for that user."""
-        self._client().call("revoke", to_json({"sub": user}))
+        self._call("revoke", to_json({"sub": user}))
 
     def revoke_login(self, user: str | int, login: str | int) -> None:
         """The same for one login of the user, such as that of a phone. The nodes need `auth.claims.login`."""
         # Without a login, the call would revoke all logins of the user.
         if not isinstance(login, (str, int)):
             raise TypeError("Name the login of the tokens with a string or an integer")
-        self._client().call("revoke", to_json({"sub": user, "login": login}))
+        self._call("revoke", to_json({"sub": user, "login": login}))
 
     def _change(self, name: str, sid: str | None, namespace: str | None, session: Filter | None, **fields: Any) -> None:
         check_sockets(sid, session)
         guests = [guests_of(one) for one in room_names(sid)] if sid is not None else None
-        self._client().call(name, to_json({"to": target(namespace, sid, guests, session), **fields}))
+        self._call(name, to_json({"to": target(namespace, sid, guests, session), **fields}))
+
+    def _call(self, name: str, body: str) -> None:
+        send_or_collect(Call(self._client(), name, body))
 
     def close(self) -> None:
         """Closes the connections that are kept for the next call."""
@@ -147,7 +152,7 @@ def in_thread(
 ) -> Callable[Concatenate["AsyncEmitter", P], Coroutine[Any, Any, None]]:
     @functools.wraps(method)
     async def call(self: "AsyncEmitter", /, *args: P.args, **options: P.kwargs) -> None:
-        await asyncio.to_thread(method, self.blocking, *args, **options)
+        await without_blocking(method, self.blocking, *args, **options)
 
     return call
 
@@ -158,6 +163,7 @@ class AsyncEmitter:
     def __init__(self, url: str | None = None, *args: Any, **options: Any) -> None:
         self.blocking = Emitter(url, *args, **options)
 
+    batch = Batch
     emit = in_thread(Emitter.emit)
     enter_room = in_thread(Emitter.enter_room)
     leave_room = in_thread(Emitter.leave_room)

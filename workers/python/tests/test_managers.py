@@ -100,3 +100,17 @@ def test_kept_manager_that_is_set_late_gets_the_rooms_and_replaces_the_earlier_o
     registry.enter(socket, "game")
     assert sorted(later.get_rooms("sid", "/")) == ["game", "lobby", "sid"]
     assert "game" not in earlier.get_rooms("sid", "/")
+
+
+@pytest.mark.parametrize("room", [7, ("game", 7)])
+def test_room_that_is_no_string_is_found_by_its_name(server, room):
+    registry = Registry(server)
+    sockets = [Mock(sid=sid, eio_sid=sid, namespace="/", rooms={}, first_rooms=[]) for sid in "abc"]
+    for socket in sockets:
+        registry.add(socket)
+    registry.enter(sockets[0], room)
+    registry.enter(sockets[1], str(room))
+    assert {*registry.participants("/", [str(room)])} == {*sockets[:2]}
+    registry.remove(sockets[0])
+    assert registry.participants("/", [room]) == [sockets[1]]
+    assert not registry._other_keys

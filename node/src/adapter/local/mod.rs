@@ -17,6 +17,7 @@ pub(super) mod room_membership;
 pub(super) mod sent_packets;
 mod shard;
 pub(super) mod socket_rules;
+mod value_index;
 
 use std::hash::BuildHasher as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -36,7 +37,8 @@ use recipient::Recipient;
 use room_events::RoomWatcher;
 use room_membership::{Plane, RoomMembership};
 use sent_packets::{Progress, SentPackets};
-use shard::{Shard, own_room};
+use shard::{Checks, Shard, own_room};
+use value_index::WantedValues;
 
 /// The local sockets of a namespace, in shards. Each shard has a lock, its sockets, and their
 /// rooms.
@@ -46,7 +48,7 @@ use shard::{Shard, own_room};
 pub struct Local {
     shards: Box<[Mutex<Shard>]>,
     hasher: FixedState,
-    /// Session keys that have an index, because filters often use them.
+    /// The session keys whose values have [`hashes`](Self::hashes).
     keys: SessionKeys,
     /// How many sockets in all shards are orphaned.
     orphaned: AtomicUsize,
@@ -75,7 +77,7 @@ impl Local {
         Self { history: Some((namespace, history)), ..self }
     }
 
-    /// Adds an index for these session keys. There must be no sockets yet.
+    /// Keeps the hashes of the values of these session keys. There must be no sockets yet.
     #[must_use]
     pub fn with_session_keys(mut self, keys: &SessionKeys) -> Self {
         self.keys = keys.clone();
@@ -301,9 +303,11 @@ impl Local {
             return;
         }
         let own_ids: SmallVec<[_; 1]> = target.rooms.iter().map(own_id).collect();
-        let entries = target.filter.as_ref().and_then(|filter| self.keys.entries_of(filter));
+        let values =
+            target.filter.as_ref().filter(|_| target.rooms.is_empty()).map(WantedValues::of);
+        let checks = Checks::new(target, plane);
         for shard in &self.shards {
-            lock(shard).visit(target, &own_ids, entries.as_deref(), plane, &mut |socket| {
+            lock(shard).visit(&checks, &own_ids, values.as_ref(), &mut |socket| {
                 if let Some(packet) = &kept {
                     socket.sent.note_packet(packet);
                 }
@@ -337,16 +341,17 @@ impl Local {
         kept: Option<Progress>,
         mut visitor: impl FnMut(&Arc<Recipient>, usize, bool),
     ) {
+        let checks = Checks::new(target, plane);
         for shard in &self.shards {
             let mut shard = lock(shard);
             // If there is only one part, it is always the last one.
             if parts.len() > 1 {
                 for rooms in parts {
-                    shard.visit_part(rooms, target, plane, &mut |socket| socket.parts += 1);
+                    shard.visit_part(rooms, &checks, &mut |socket| socket.parts += 1);
                 }
             }
             for (index, rooms) in parts.iter().enumerate() {
-                shard.visit_part(rooms, target, plane, &mut |socket| {
+                shard.visit_part(rooms, &checks, &mut |socket| {
                     socket.parts = socket.parts.saturating_sub(1);
                     if let Some(packet) = &kept {
                         socket.sent.note_packet(packet);

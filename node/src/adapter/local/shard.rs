@@ -6,8 +6,8 @@ use bytestring::ByteString;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use hashbrown::hash_map::EntryRef as RoomEntry;
+use indexmap::IndexMap;
 use indexmap::map::Entry as MemberEntry;
-use indexmap::{IndexMap, IndexSet};
 use smallvec::SmallVec;
 
 use super::hashes::LocalHashes;
@@ -15,8 +15,9 @@ use super::recipient::Recipient;
 use super::room_events::RoomWatcher;
 use super::room_membership::{Plane, RoomMembership};
 use super::sent_packets::SentPackets;
+use super::value_index::{ValueIndex, WantedValues};
 use crate::state::{
-    IndexEntry, LogPosition, SessionKeys, SessionValue, SocketId, Target, room_hash,
+    Exclusions, LogPosition, SessionKeys, SessionValue, SocketId, Target, room_hash,
 };
 
 #[derive(Debug, Default)]
@@ -25,9 +26,9 @@ pub(super) struct Shard {
     pub(super) sockets: Vec<Option<LocalSocket>>,
     free: Vec<u32>,
     pub(super) rooms: HashMap<ByteString, RoomMembers, FixedState>,
-    /// The same as `Local::keys`. `indexed` has the sockets by the values of these keys.
+    /// The same as `Local::keys`.
     pub(super) keys: SessionKeys,
-    pub(super) indexed: HashMap<IndexEntry, IndexSet<u32, FixedState>, FixedState>,
+    pub(super) values: ValueIndex,
     /// Sockets that replicated packets skip, each with the log position up to which it has its
     /// packets. Usually empty.
     pub(super) orphaned: HashMap<u32, LogPosition, FixedState>,
@@ -35,7 +36,7 @@ pub(super) struct Shard {
     visit: u64,
     /// Usually empty.
     pub(super) watchers: Vec<Arc<dyn RoomWatcher>>,
-    /// Has a count for each key of `slots`, `rooms` and `indexed`.
+    /// Has a count for each key of `slots` and `rooms`, and for each socket's values of `keys`.
     hashes: Arc<LocalHashes>,
 }
 
@@ -112,29 +113,13 @@ impl Shard {
         before: Option<&SessionValue>,
         after: Option<&SessionValue>,
     ) {
-        if self.keys.is_empty() {
-            return;
-        }
+        self.values.change(slot, before, after);
         // A value that stays must keep its hash, which other threads read without the shard's lock.
-        let entries = |session: Option<&SessionValue>| -> SmallVec<[IndexEntry; 2]> {
-            session.into_iter().flat_map(|session| self.keys.entries(&session.object)).collect()
-        };
-        let (before, after) = (entries(before), entries(after));
-        for entry in after.iter().filter(|entry| !before.contains(entry)) {
-            let sockets = self.indexed.entry(entry.clone()).or_default();
-            if sockets.is_empty() {
-                self.hashes.add(self.keys.hash_of(entry));
-            }
-            sockets.insert(slot);
+        for entry in after.into_iter().flat_map(|session| self.keys.entries(&session.object)) {
+            self.hashes.add(self.keys.hash_of(&entry));
         }
-        for entry in before.iter().filter(|entry| !after.contains(entry)) {
-            if let Some(sockets) = self.indexed.get_mut(entry) {
-                sockets.swap_remove(&slot);
-                if sockets.is_empty() {
-                    self.indexed.remove(entry);
-                    self.hashes.remove(self.keys.hash_of(entry));
-                }
-            }
+        for entry in before.into_iter().flat_map(|session| self.keys.entries(&session.object)) {
+            self.hashes.remove(self.keys.hash_of(&entry));
         }
     }
 
@@ -235,34 +220,39 @@ impl Shard {
         }
     }
 
-    /// `own_ids` has a socket id for each of the target's rooms whose name is one. `entries` are the
-    /// index entries that contain all sockets which the target's filter may match.
+    /// `own_ids` has a socket id for each of the target's rooms whose name is one. `wanted` is for a
+    /// target that has a filter and no rooms.
     pub(super) fn visit(
         &mut self,
-        target: &Target,
+        checks: &Checks<'_>,
         own_ids: &[Option<SocketId>],
-        entries: Option<&[IndexEntry]>,
-        plane: Plane,
+        wanted: Option<&WantedValues<'_>>,
         visitor: &mut impl FnMut(&mut LocalSocket),
     ) {
+        if self.slots.is_empty() {
+            return;
+        }
         self.visit += 1;
-        let Self { slots, sockets, rooms, visit, indexed, orphaned, .. } = self;
-        let worker = target.worker();
+        let Self { slots, sockets, rooms, visit, values, orphaned, .. } = self;
+        let Checks { target, plane, .. } = *checks;
         let mut visit_socket = |socket: &mut LocalSocket, slot: u32| {
             if socket.visited == *visit || is_skipped(orphaned, slot, plane) {
                 return;
             }
             socket.visited = *visit;
-            if socket.recipient.is_served_by(worker)
-                && passes_filters(socket, slot, target, plane, rooms)
-            {
+            if checks.pass(socket, slot, rooms) {
                 visitor(socket);
             }
         };
-        if let (true, Some(entries)) = (target.rooms.is_empty(), entries) {
-            for slot in entries.iter().filter_map(|entry| indexed.get(entry)).flatten() {
-                if let Some(socket) = &mut sockets[*slot as usize] {
-                    visit_socket(socket, *slot);
+        let sessions = || {
+            (0..)
+                .zip(&*sockets)
+                .filter_map(|(slot, it)| Some((slot, it.as_ref()?.session.as_deref()?)))
+        };
+        if let Some(candidates) = wanted.and_then(|wanted| values.candidates(wanted, sessions)) {
+            for slot in candidates {
+                if let Some(socket) = &mut sockets[slot as usize] {
+                    visit_socket(socket, slot);
                 }
             }
             return;
@@ -294,26 +284,23 @@ impl Shard {
         }
     }
 
-    /// Visits each member of the part's rooms once, if it passes the exclusions and the filter of
-    /// `target`.
+    /// Visits each member of the part's rooms once, if it passes the checks.
     pub(super) fn visit_part(
         &mut self,
         part: &[ByteString],
-        target: &Target,
-        plane: Plane,
+        checks: &Checks<'_>,
         visitor: &mut impl FnMut(&mut LocalSocket),
     ) {
         self.visit += 1;
         let Self { sockets, rooms, visit, orphaned, .. } = self;
-        let worker = target.worker();
+        let plane = checks.plane;
         for room in part {
             for (slot, membership) in rooms.get(room).into_iter().flatten() {
                 if membership.counts(plane)
                     && !is_skipped(orphaned, *slot, plane)
                     && let Some(socket) = &mut sockets[*slot as usize]
                     && std::mem::replace(&mut socket.visited, *visit) != *visit
-                    && socket.recipient.is_served_by(worker)
-                    && passes_filters(socket, *slot, target, plane, rooms)
+                    && checks.pass(socket, *slot, rooms)
                 {
                     visitor(socket);
                 }
@@ -342,29 +329,40 @@ fn is_skipped(orphaned: &HashMap<u32, LogPosition, FixedState>, slot: u32, plane
     plane == Plane::Replicated && orphaned.contains_key(&slot)
 }
 
-/// Whether a socket in the target's rooms passes its `except` rooms and its session filter.
-fn passes_filters(
-    socket: &LocalSocket,
-    slot: u32,
-    target: &Target,
+/// What a socket in the rooms of a target must pass: its worker, its `except` and its filter.
+pub(super) struct Checks<'a> {
+    target: &'a Target,
     plane: Plane,
-    rooms: &HashMap<ByteString, RoomMembers, FixedState>,
-) -> bool {
-    let is_in = |room: &ByteString| {
-        room.as_bytes() == socket.recipient.id.as_bytes()
-            || rooms
-                .get(room)
-                .and_then(|members| members.get(&slot))
-                .is_some_and(|membership| membership.counts(plane))
-    };
-    if target.excluded_rooms().iter().any(is_in) {
-        return false;
+    worker: Option<u64>,
+    except: Exclusions<'a>,
+}
+
+impl<'a> Checks<'a> {
+    pub(super) fn new(target: &'a Target, plane: Plane) -> Self {
+        let except = Exclusions::new(target.excluded_rooms());
+        Self { target, plane, worker: target.worker(), except }
     }
-    let Some(filter) = &target.filter else { return true };
-    match &socket.session {
-        Some(session) => filter.matches(&session.object),
-        // A session that was never written is an empty object.
-        None => filter.pairs().is_empty(),
+
+    fn pass(
+        &self,
+        socket: &LocalSocket,
+        slot: u32,
+        rooms: &HashMap<ByteString, RoomMembers, FixedState>,
+    ) -> bool {
+        let is_in = |room: &str| {
+            room.as_bytes() == socket.recipient.id.as_bytes()
+                || rooms
+                    .get(room)
+                    .and_then(|members| members.get(&slot))
+                    .is_some_and(|membership| membership.counts(self.plane))
+        };
+        socket.recipient.is_served_by(self.worker)
+            && !self.except.exclude(|| socket.recipient.id, &socket.rooms, is_in)
+            && self.target.filter.as_ref().is_none_or(|filter| match &socket.session {
+                Some(session) => filter.matches(&session.object),
+                // A session that was never written is an empty object.
+                None => filter.pairs().is_empty(),
+            })
     }
 }
 

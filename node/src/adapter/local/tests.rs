@@ -32,6 +32,21 @@ fn to(rooms: &[&str]) -> Target {
 }
 
 #[test]
+fn filters_find_their_sockets_with_more_keys_than_get_an_index() {
+    let local = Local::new(1);
+    let sockets: Vec<_> = (0..200).map(|_| recipient()).collect();
+    for (number, socket) in sockets.iter().enumerate() {
+        let values = json!({"team": "red", format!("key {number}"): true});
+        local.insert(socket.clone(), &[], session(values), |_| {});
+    }
+    for (number, socket) in sockets.iter().enumerate().cycle().take(1000) {
+        let filter = json!({"team": "red", format!("key {number}"): true}).try_into().ok();
+        assert_eq!(met(&local, &Target { filter, ..to(&[]) }, Plane::Replicated), [socket.id]);
+    }
+    assert_eq!(lock(&local.shards[0]).values.sizes(), (64, 200 + 63));
+}
+
+#[test]
 fn new_connection_replaces_the_old_one_of_the_same_socket() {
     let local = Local::new(1);
     let [old, new] = [0, 1].map(|claim| {
@@ -270,6 +285,8 @@ enum Step {
     Visit {
         rooms: BTreeSet<usize>,
         except: BTreeSet<usize>,
+        /// So many further names in `except` are those of no room.
+        padding: usize,
         filter: Option<i64>,
         direct: bool,
     },
@@ -292,8 +309,10 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (membership(), any::<bool>())
             .prop_map(|((socket, room), joins)| Step::Commit { socket, room, joins }),
         4 => membership().prop_map(|(socket, room)| Step::EndCall { socket, room }),
-        6 => (rooms(), rooms(), proptest::option::of(0..3_i64), any::<bool>())
-            .prop_map(|(rooms, except, filter, direct)| Step::Visit { rooms, except, filter, direct }),
+        6 => (rooms(), rooms(), 0..20_usize, proptest::option::of(0..3_i64), any::<bool>())
+            .prop_map(|(rooms, except, padding, filter, direct)| {
+                Step::Visit { rooms, except, padding, filter, direct }
+            }),
     ]
 }
 
@@ -316,7 +335,7 @@ proptest! {
         }
         for shard in &local.shards {
             prop_assert!(lock(shard).rooms.is_empty(), "a room is left behind");
-            prop_assert!(lock(shard).indexed.is_empty(), "a session is left behind");
+            prop_assert!(lock(shard).values.sizes().1 == 0, "a session is left behind");
         }
     }
 }
@@ -383,11 +402,12 @@ fn take_step(local: &Local, sockets: &[Arc<Recipient>], model: &mut Model, step:
                 *pending = pending.saturating_sub(1);
             }
         }
-        Step::Visit { rooms, except, filter, direct } => {
+        Step::Visit { rooms, except, padding, filter, direct } => {
             let plane = if direct { Plane::Direct } else { Plane::Replicated };
+            let unused = (0..padding).map(|number| format!("unused {number}").into());
             let target = Target {
                 rooms: rooms.iter().map(|room| name(*room)).collect(),
-                except: except.iter().map(|room| name(*room)).collect(),
+                except: except.iter().map(|room| name(*room)).chain(unused).collect(),
                 filter: filter.map(|n| SessionFilter::try_from(json!({"n": n})).unwrap()),
             };
             let is_in = |socket: usize, row: &ModelSocket, room: usize| {

@@ -15,6 +15,7 @@ impl State {
         for change in changes {
             let visited =
                 |namespace, target| self.selection_cost(namespace, target).max(widest_join);
+            total += change.selection().map_or(0, |(_, target)| target.except.len() / 8);
             total += match change {
                 Change::JoinMatching { namespace, target, rooms } => {
                     widest_join = visited(namespace, target);

@@ -33,7 +33,11 @@ impl<'a> PacketTexts<'a> {
     }
 
     pub(in crate::state) fn names(self, numbers: Range<usize>) -> impl Iterator<Item = &'a str> {
-        numbers.map(move |number| &self.all[self.start_of(number)..self.name_ends[number] as usize])
+        numbers.map(move |number| self.name(number))
+    }
+
+    pub(in crate::state) fn name(self, number: usize) -> &'a str {
+        &self.all[self.start_of(number)..self.name_ends[number] as usize]
     }
 
     /// Where a text begins, by its number.

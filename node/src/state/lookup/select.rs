@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 use smallvec::SmallVec;
 
 use crate::state::State;
+use crate::state::change::exclusions::Exclusions;
 use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::target::Target;
@@ -38,10 +39,11 @@ impl State {
         after: Option<SocketId>,
         limit: usize,
     ) -> Vec<SocketId> {
+        let passes = self.check_of(target);
         let is_match = |id: &SocketBits| {
-            self.sockets.get(id).is_some_and(|row| {
-                self.owner_of(id, row) != Some(Owner::NOBODY) && self.passes(id, row, target)
-            })
+            self.sockets
+                .get(id)
+                .is_some_and(|row| self.owner_of(id, row) != Some(Owner::NOBODY) && passes(id, row))
         };
         let candidates = self.candidates(namespace, target, after.map(|id| id.to_bits()), limit);
         candidates.filter(is_match).take(limit).map(SocketId::from_bits).collect()
@@ -49,8 +51,9 @@ impl State {
 
     /// Whether a target matches any socket, also a detached one.
     pub(crate) fn selects_any(&self, namespace: &str, target: &Target) -> bool {
+        let passes = self.check_of(target);
         self.candidates(namespace, target, None, 1)
-            .any(|id| self.sockets.get(&id).is_some_and(|row| self.passes(&id, row, target)))
+            .any(|id| self.sockets.get(&id).is_some_and(|row| passes(&id, row)))
     }
 
     /// About how many sockets a selection visits. Counts no further than [`MANY_SOCKETS`].
@@ -141,8 +144,8 @@ impl State {
     pub(in crate::state) fn select(&self, namespace: &str, target: &Target) -> Vec<SocketBits> {
         let mut selected: Vec<_> = self.candidates(namespace, target, None, usize::MAX).collect();
         if !target.except.is_empty() || target.filter.is_some() || !self.ended.is_empty() {
-            selected
-                .retain(|id| self.sockets.get(id).is_some_and(|row| self.passes(id, row, target)));
+            let passes = self.check_of(target);
+            selected.retain(|id| self.sockets.get(id).is_some_and(|row| passes(id, row)));
         }
         selected
     }
@@ -180,11 +183,9 @@ impl State {
     ) -> impl Iterator<Item = (SocketBits, bool)> {
         let all_match =
             target.except.is_empty() && target.filter.is_none() && self.ended.is_empty();
+        let passes = self.check_of(target);
         self.merge_members(namespace, target, after, None).map(move |id| {
-            (
-                id,
-                all_match || self.sockets.get(&id).is_some_and(|row| self.passes(&id, row, target)),
-            )
+            (id, all_match || self.sockets.get(&id).is_some_and(|row| passes(&id, row)))
         })
     }
 
@@ -267,20 +268,24 @@ impl State {
         Some(found)
     }
 
-    /// Whether a socket has not ended with its incarnation, is not excluded, and matches the
+    /// Tells whether a socket has not ended with its incarnation, is not excluded, and matches the
     /// filter. The caller checks the target's rooms.
-    fn passes(&self, id: &SocketBits, row: &SocketRow, target: &Target) -> bool {
-        let is_in = |room: &ByteString| {
-            row.rooms.iter().any(|joined| **joined == **room) || is_own_room(id, room)
-        };
+    fn check_of(&self, target: &Target) -> impl Fn(&SocketBits, &SocketRow) -> bool {
         let except =
             if self.selects_by_id(target) { target.excluded_rooms() } else { &target.except };
-        self.owner_of(id, row).is_some()
-            && !except.iter().any(is_in)
-            && target.filter.as_ref().is_none_or(|filter| match self.sessions.get(&row.session) {
-                Some(session) => session.matches(filter),
-                None => filter.matches(&EMPTY),
-            })
+        let except = Exclusions::new(except);
+        move |id, row| {
+            let is_in =
+                |room: &str| is_own_room(id, room) || self.sockets.joined_name(id, room).is_some();
+            self.owner_of(id, row).is_some()
+                && !except.exclude(|| SocketId::from_bits(*id), &row.rooms, is_in)
+                && target.filter.as_ref().is_none_or(|filter| {
+                    match self.sessions.get(&row.session) {
+                        Some(session) => session.matches(filter),
+                        None => filter.matches(&EMPTY),
+                    }
+                })
+        }
     }
 }
 

@@ -12,7 +12,6 @@ use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::outcome::ClaimRefusal;
 use crate::state::change::session_value::SessionValue;
-use crate::state::sockets::is_own_room;
 
 /// The maximum number of consecutive packets that [`RecoveryWindow::last_packet_in`] skips because
 /// they exclude the socket.
@@ -94,7 +93,7 @@ impl RecoveryWindow {
         packets.sort_unstable_by_key(|(number, _)| Reverse(*number));
         packets.dedup_by_key(|(number, _)| *number);
         let packets = packets.into_iter().rev().map(|(_, packet)| packet);
-        packets.filter(|packet| is_match(packet, socket, history, session)).cloned().collect()
+        packets.filter(|packet| is_match(packet, own.as_str(), history, session)).cloned().collect()
     }
 }
 
@@ -128,16 +127,15 @@ fn has_gap_in<Room>(
 /// position.
 fn is_match(
     packet: &WindowPacket,
-    socket: &SocketBits,
+    own_room: &str,
     history: &SocketHistory,
     session: Option<&Arc<SessionValue>>,
 ) -> bool {
-    let was_in = |room: &str| is_own_room(socket, room) || history.was_in(room, packet.position);
-    let is_selected_by =
-        |room: &str| if packet.is_by_id() { is_own_room(socket, room) } else { was_in(room) };
+    let rooms = || [own_room].into_iter().chain(history.rooms_at(packet.position));
+    let selecting = rooms().take(if packet.is_by_id() { 1 } else { usize::MAX });
     !packet.is_for_worker()
-        && (!packet.texts().has_rooms() || packet.texts().rooms().any(is_selected_by))
-        && !packet.excluded_rooms().any(was_in)
+        && (!packet.texts().has_rooms() || packet.names_any(packet.room_numbers(), selecting))
+        && !packet.names_any(packet.excluded_numbers(), rooms())
         && packet.filter().is_none_or(|filter| {
             match history.session_at(packet.position, session) {
                 Some(session) => filter.matches(&session.object),

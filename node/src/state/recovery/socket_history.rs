@@ -107,12 +107,6 @@ impl SocketHistory {
         }
     }
 
-    pub(in crate::state) fn was_in(&self, room: &str, position: LogPosition) -> bool {
-        self.intervals.iter().any(|interval| {
-            interval.joined < position && position < interval.left && *interval.room == *room
-        })
-    }
-
     pub(in crate::state) fn rooms_at(&self, position: LogPosition) -> impl Iterator<Item = &str> {
         let intervals = self
             .intervals

@@ -1,9 +1,13 @@
 //! One packet in a recovery window.
 
+use std::ops::Range;
+use std::sync::OnceLock;
+
 use bytes::Bytes;
 
 use super::channel::Links;
 use crate::socketio::Payload;
+use crate::state::change::exclusions::FEW_NAMES;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::packet_run::PlainPacket;
@@ -45,12 +49,24 @@ struct TargetMarks {
 }
 
 /// The parts that most packets do not have.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Default, PartialEq)]
 struct RareParts {
     filter: Option<SessionFilter>,
     attachments: Vec<Bytes>,
     /// The size that both count.
     bytes: usize,
+    order: NameOrder,
+}
+
+/// The numbers of a packet's names, with the rooms and the excluded rooms each sorted by name. The
+/// first recovery computes it.
+#[derive(Debug, Default)]
+struct NameOrder(OnceLock<Box<[u32]>>);
+
+impl PartialEq for NameOrder {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 impl WindowPacket {
@@ -70,11 +86,13 @@ impl WindowPacket {
             name_ends.push(texts.len().try_into().expect("a change is far smaller than 4 GiB"));
         }
         texts.push_str(json);
-        let rare = (filter.is_some() || !attachments.is_empty()).then(|| {
+        let is_rare = filter.is_some() || !attachments.is_empty() || name_ends.len() > FEW_NAMES;
+        let rare = is_rare.then(|| {
             let bytes = filter.as_ref().map_or(0, SessionFilter::bytes)
                 + attachments.iter().map(Bytes::len).sum::<usize>();
             let attachments = attachments.iter().map(|it| Bytes::copy_from_slice(it)).collect();
-            Box::new(RareParts { filter: filter.clone(), attachments, bytes })
+            let order = NameOrder::default();
+            Box::new(RareParts { filter: filter.clone(), attachments, bytes, order })
         });
         Self {
             position,
@@ -109,7 +127,7 @@ impl WindowPacket {
                 is_first: is_by_id,
                 is_last: false,
             },
-            rare: None,
+            rare: (texts.name_ends.len() > FEW_NAMES).then(Box::default),
             links: Links::default(),
         }
     }
@@ -125,10 +143,36 @@ impl WindowPacket {
         PacketTexts { all: &self.texts, name_ends: &self.name_ends, room_count: self.room_count }
     }
 
-    /// See [`Target::excluded_rooms`].
-    pub(super) fn excluded_rooms(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn room_numbers(&self) -> Range<usize> {
+        0..self.room_count as usize
+    }
+
+    /// The numbers of the [excluded rooms](Target::excluded_rooms).
+    pub(super) fn excluded_numbers(&self) -> Range<usize> {
         let start = self.room_count as usize + usize::from(self.marks.is_first);
-        self.texts().names(start..self.name_ends.len() - usize::from(self.marks.is_last))
+        start..self.name_ends.len() - usize::from(self.marks.is_last)
+    }
+
+    /// Whether one of `rooms` is among the names with these numbers, which are those of
+    /// [`room_numbers`](Self::room_numbers) or [`excluded_numbers`](Self::excluded_numbers).
+    pub(super) fn names_any<'a>(
+        &self,
+        numbers: Range<usize>,
+        mut rooms: impl Iterator<Item = &'a str>,
+    ) -> bool {
+        let texts = self.texts();
+        let Some(rare) = self.rare.as_ref().filter(|_| numbers.len() > FEW_NAMES) else {
+            let is_named = |room| texts.names(numbers.clone()).any(|name| name == room);
+            return !numbers.is_empty() && rooms.any(is_named);
+        };
+        let name = |number: &u32| texts.name(*number as usize);
+        let order = rare.order.0.get_or_init(|| {
+            let mut order: Box<[u32]> = (0..self.name_ends.len() as u32).collect();
+            order[self.room_numbers()].sort_unstable_by_key(name);
+            order[self.excluded_numbers()].sort_unstable_by_key(name);
+            order
+        });
+        rooms.any(|room| order[numbers.clone()].binary_search_by(|it| name(it).cmp(room)).is_ok())
     }
 
     /// The socket that the packet excludes. Only the first excluded socket id counts; rooms in

@@ -23,7 +23,7 @@ pub struct SessionKeys(Arc<[Box<str>]>);
 /// An indexed key, by its index in [`SessionKeys`], with one scalar value. The index maps it to
 /// all sessions with this value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct IndexEntry {
+pub(crate) struct IndexEntry {
     key: u16,
     value: Scalar,
 }
@@ -65,6 +65,17 @@ impl Scalar {
         update(&[kind]);
         update(value);
     }
+
+    fn target_hash(&self, key: &str) -> TargetHash {
+        let mut hasher = crc32fast::Hasher::new();
+        self.hash_with(key, |bytes| hasher.update(bytes));
+        hasher.finalize()
+    }
+}
+
+/// The same for all values of a key that one filter may accept. None for objects and arrays.
+pub(crate) fn value_hash(key: &str, value: &Value) -> Option<TargetHash> {
+    Some(Scalar::of(value)?.target_hash(key))
 }
 
 /// A hash of a key and its value, for which no client can find a second value. None for objects
@@ -99,13 +110,11 @@ impl SessionKeys {
 
     /// The same on all nodes that index this key, whatever their other keys are.
     pub(crate) fn hash_of(&self, entry: &IndexEntry) -> TargetHash {
-        let mut hasher = crc32fast::Hasher::new();
-        entry.value.hash_with(self.name_of(entry), |bytes| hasher.update(bytes));
-        hasher.finalize()
+        entry.value.target_hash(self.name_of(entry))
     }
 
     /// The index entries of a session.
-    pub fn entries<'a>(
+    pub(crate) fn entries<'a>(
         &'a self,
         session: &'a Map<String, Value>,
     ) -> impl Iterator<Item = IndexEntry> + 'a {

@@ -540,10 +540,9 @@ fn a_target() -> impl Strategy<Value = Target> {
         prop::sample::select(vec![json!({}), json!({"u": "a"}), json!({"u": "a", "n": 1})])
             .prop_map(|filter| SessionFilter::try_from(filter).unwrap()),
     );
-    (some_rooms(), some_rooms(), filter).prop_map(|(rooms, except, filter)| Target {
-        rooms,
-        except,
-        filter,
+    (some_rooms(), some_rooms(), 0..12, filter).prop_map(|(rooms, mut except, unused, filter)| {
+        except.extend((0..unused).map(|n| format!("unused {n}").into()));
+        Target { rooms, except, filter }
     })
 }
 

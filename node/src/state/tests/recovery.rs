@@ -554,11 +554,19 @@ fn a_target() -> impl Strategy<Value = Target> {
         1 => own.prop_map(|own| vec![own]),
         1 => named().prop_map(|room| vec![room]),
     ];
-    (rooms, except, filter).prop_map(|(rooms, except, filter)| Target {
-        rooms: rooms.into(),
-        except: except.into(),
-        filter,
-    })
+    // A long list of names is searched in another way.
+    let long = |names: Vec<ByteString>, is_long: bool| {
+        let unused = if is_long && !names.is_empty() { 0..9 } else { 0..0 };
+        let unused = unused.map(|n| ["z", "A", "m"][n % 3].repeat(n + 2).into());
+        names.into_iter().chain(unused).collect()
+    };
+    (rooms, except, filter, prop::bool::weighted(0.1)).prop_map(
+        move |(rooms, except, filter, is)| Target {
+            rooms: long(rooms, is),
+            except: long(except, is),
+            filter,
+        },
+    )
 }
 
 fn a_step() -> impl Strategy<Value = Step> {

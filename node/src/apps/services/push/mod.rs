@@ -199,6 +199,11 @@ impl Push {
             Call::Rooms(to, page) => self.rooms(to, page).await,
             // No scope was checked, so it must not even store its idempotency key.
             Call::Batch(writes) if writes.is_empty() => Ok(Answer::default()),
+            Call::Batch(writes)
+                if once.is_none() && writes.iter().all(|(to, it)| self.skips_log(to, it)) =>
+            {
+                self.emit_directly(writes).await
+            }
             Call::Batch(writes) => self.write_all(writes, once, is_batch).await,
             Call::Ask { .. } if once.is_some() => Err(CallError::new(
                 ErrorCode::NotReplicated,

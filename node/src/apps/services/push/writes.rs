@@ -52,6 +52,26 @@ impl Push {
         Ok(Answer { is_direct, ..Answer::default() })
     }
 
+    pub(super) fn skips_log(&self, to: &Recipients, write: &Write) -> bool {
+        matches!(write, Write::Emit { is_volatile, .. } if *is_volatile || self.is_direct(&to.namespace))
+    }
+
+    pub(super) async fn emit_directly(
+        &self,
+        emits: Vec<(Recipients, Write)>,
+    ) -> Result<Answer, CallError> {
+        for (number, (to, emit)) in emits.into_iter().enumerate() {
+            self.write(to, emit, None).await.map_err(|error| match number {
+                0 => error,
+                _ => CallError::new(
+                    ErrorCode::Timeout,
+                    format!("only the first {number} emits were sent, because {error}"),
+                ),
+            })?;
+        }
+        Ok(Answer { is_direct: true, ..Answer::default() })
+    }
+
     pub(super) async fn write_all(
         &self,
         writes: Vec<(Recipients, Write)>,
@@ -182,7 +202,7 @@ impl Push {
     /// `None` if the write is for nobody.
     fn change(
         &self,
-        Recipients { namespace, target, .. }: Recipients,
+        to: Recipients,
         write: Write,
         revoked_before_ms: u64,
     ) -> Result<Option<Change>, CallError> {
@@ -190,14 +210,12 @@ impl Push {
             return revocations::change(&self.io, user, login.as_deref(), revoked_before_ms)
                 .map(Some);
         }
-        if let Write::Emit { is_volatile, .. } = write
-            && (is_volatile || self.is_direct(&namespace))
-        {
+        if self.skips_log(&to, &write) {
             let problem = "a volatile emit, or one in a direct namespace, does not go through the log; \
-                           send it by itself, without an Idempotency-Key";
+                           send it without an Idempotency-Key, alone or in a batch of such emits";
             return Err(CallError::new(ErrorCode::NotReplicated, problem));
         }
-        let Some(target) = target else { return Ok(None) };
+        let Recipients { namespace, target: Some(target), .. } = to else { return Ok(None) };
         let stored = |rooms| -> Rooms {
             if self.io.prefixes_id_rooms() {
                 room_names::to_join(rooms).into()
