@@ -15,7 +15,6 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -162,16 +161,25 @@ def install_with_uv(program: Path, project: Path, work: Path) -> str:
 
 def check_versions(*requirements: str) -> None:
     """Exits if a text in the format of requirements.txt pins a library below the version that a worker needs."""
+    # A Node.js project may have an older Python.
+    import tomllib
+
     project = tomllib.loads((ROOT / "workers/python/pyproject.toml").read_text())["project"]
     needs = [*project["dependencies"], *project["optional-dependencies"]["socketio"]]
     for name, least in (need.split(">=") for need in needs):
-        pattern = rf"(?im)^\s*{name.replace('-', '[-_.]')}(?:\[.*?\])?\s*==\s*(\d+(?:\.\d+)*)"
-        for pinned in re.findall(pattern, "\n".join(requirements)):
-            if [*map(int, pinned.split("."))] < [*map(int, least.split("."))]:
+        # A lock file can have a further pin for older Pythons, and `==4.*` allows each version 4.
+        pattern = rf"(?im)^\s*{name.replace('-', '[-_.]')}(?:\[.*?\])?\s*==\s*(\d+(?:\.\d+)*)(\.\*)?"
+        for pins in filter(None, (re.findall(pattern, text) for text in requirements)):
+            pinned, star = max(pins, key=lambda pin: numbers(pin[0]))
+            if numbers(pinned) < numbers(least)[: len(numbers(pinned)) if star else None]:
                 sys.exit(
                     f"the project has {name} {pinned}, but a worker needs {least} or later. Nothing was installed. "
                     "Raise that version, test your application, and run this command again"
                 )
+
+
+def numbers(version: str) -> list[int]:
+    return [*map(int, version.split("."))]
 
 
 def build_with_uv(project: Path, work: Path) -> Path:
@@ -196,7 +204,7 @@ def install_with_pip(program: Path, project: Path, work: Path) -> str:
     # An earlier build has the same version.
     run(*install, "--force-reinstall", "--no-deps", node, worker)
     # A pin counts even if its library is not installed yet.
-    pins = re.findall(rf"(?im)^\s*((?:{'|'.join(LIBRARIES)})\s*==\s*[\w.]+)", "\n".join(files))
+    pins = re.findall(rf"(?im)^\s*((?:{'|'.join(LIBRARIES)})\s*==\s*[\w.*]+(?: *;[^#\\\n]*)?)", "\n".join(files))
     run(*install, f"{worker}[socketio]", *pins)
     scripts = run(python, "-c", "import sysconfig; print(sysconfig.get_path('scripts'))")
     return f'export PATH={shlex.quote(scripts)}:"$PATH"\n  flotilla try {project_tools.python_start(project)}'

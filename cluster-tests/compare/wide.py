@@ -91,7 +91,8 @@ def rows() -> Iterator[Row]:
         yield from message_rows(interface, ("small",), ("beside-wait",))
     yield from common_rows("rust")
     yield from message_rows("rust", STRUCTURES)
-    yield from message_rows("rust", ("small", "large"), transport="polling")
+    # socketioxide refuses a request above 100 kB.
+    yield from message_rows("rust", ("small", "medium"), transport="polling")
 
 
 class Clients:

@@ -218,6 +218,15 @@ describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
     await launch(t, ["node", outfile], REGISTER, cluster).says(/takes no clients.*cannot reach into a bundle/);
   });
 
+  test("takes clients from an ES bundle with the changed import", async (t) => {
+    const cluster = await startCluster(t, 1);
+    const outfile = join(cluster.directory, "bundle.mjs");
+    const stdin = { contents: 'new (require("@flotilla/socket.io").Server)(0);', resolveDir: path(".") };
+    const js = 'import { createRequire } from "node:module"; const require = createRequire(import.meta.url);';
+    await build({ stdin, bundle: true, platform: "node", format: "esm", banner: { js }, outfile });
+    await launch(t, ["node", outfile], {}, cluster).says(/linked to the node/);
+  });
+
   test("names an alias from socket.io to the package", async (t) => {
     const cluster = await startCluster(t, 1);
     const alias = { "socket.io": path("node/index.js") };

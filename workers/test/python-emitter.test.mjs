@@ -78,7 +78,7 @@ try:
         emitter.emit("kept", to="late")
         1 / 0
 except socketio.PushError as error:
-    assert "1 of the last" in error.__notes__[0]
+    assert "1 of the last 3" in error.__notes__[0] and error.happened == "unknown"
     emitter.emit("end")`;
     const numbers = Array.from({ length: 6000 }, (_, index) => ["n", index % 1500]);
     assert.deepEqual(await eventsOf(t, code), [numbers, [["kept"]]]);

@@ -11,6 +11,8 @@ const isOfTool = (file) => TOOL_FILE.test(file ?? "");
 
 /** Whether the code that creates a server now belongs to such a tool. */
 function isCalledByTool() {
+  // No tool has this package in an ES bundle.
+  if (typeof __dirname !== "string") return false;
   const { stackTraceLimit } = Error;
   Error.stackTraceLimit = FRAMES;
   const frames = String(new Error().stack).split("\n").slice(1);

@@ -420,14 +420,13 @@ class Link {
 
   #sendMessage() {
     const head = `[${this.#attachments.length}`;
-    const isCorked = this.#attachments.length > 0;
+    // A waiting frame needs memory of its own, which costs more than a write if it is large.
+    const isCorked = this.#attachments.length > 0 && this.#bytes < KERNEL_BYTES;
     if (isCorked) this.#ws.socket.cork();
     if (this.#earlierParts.length === 0) this.#ws.send(`${head}${this.#frames}]`);
     else this.#ws.send([head, ...this.#earlierParts.splice(0), `${this.#frames}]`]);
-    if (isCorked) {
-      for (const attachment of this.#attachments.splice(0)) this.#ws.send(attachment);
-      this.#ws.socket.uncork();
-    }
+    if (this.#attachments.length > 0) for (const attachment of this.#attachments.splice(0)) this.#ws.send(attachment);
+    if (isCorked) this.#ws.socket.uncork();
     this.#frames = "";
     this.#bytes = 0;
   }

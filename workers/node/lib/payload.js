@@ -15,11 +15,16 @@ const isBinary = (value) => ArrayBuffer.isView(value) || value instanceof ArrayB
  */
 function containsBinary(value) {
   if (value === null || typeof value !== "object") return false;
-  if (Array.isArray(value)) return value.some(containsBinary);
+  if (Array.isArray(value)) {
+    for (let index = 0; index < value.length; index++) if (containsBinary(value[index])) return true;
+    return false;
+  }
   if (isBinary(value)) return true;
   const plain = typeof value.toJSON === "function" ? value.toJSON() : value;
   if (plain === null || typeof plain !== "object") return false;
-  return isBinary(plain) || Object.values(plain).some(containsBinary);
+  if (plain !== value && isBinary(plain)) return true;
+  for (const key in plain) if (Object.hasOwn(plain, key) && containsBinary(plain[key])) return true;
+  return false;
 }
 
 /**

@@ -168,6 +168,10 @@ class PushQueue {
     const error = await this.#client.post(name, body, isKeyed, last.calledAt);
     // Every node refuses a bad request, so an earlier attempt without an answer has not happened either.
     if (error && (error.happened === "no" || error.status === 400)) {
+      if (isBatch && !isKeyed && error.code === "NotReplicated") {
+        for (const call of calls) await this.#send([call]);
+        return;
+      }
       if (isBatch && STATUSES_OF_ONE_CALL.includes(error.status ?? 0)) return this.#sendHalves(calls);
       if (isKeyed && error.code === "NotReplicated" && name === "emit") {
         const [oldest] = this.#directNamespaces.add(last.namespace);

@@ -2,13 +2,14 @@
 "use strict";
 
 const childProcess = require("node:child_process");
-const { renameSync, writeFileSync } = require("node:fs");
+const { existsSync, renameSync, writeFileSync } = require("node:fs");
 const { syncBuiltinESMExports } = require("node:module");
 const { basename, delimiter, join, relative } = require("node:path");
 const { isMainThread } = require("node:worker_threads");
 
 const { FLOTILLA_TRY_FOLDER: FOLDER, FLOTILLA_TRY_OPTION: OPTION } = process.env;
-const REGISTER = join(__dirname, "..", "register.js");
+// An ES bundle has no `__dirname`.
+const REGISTER = typeof __dirname === "string" ? join(__dirname, "..", "register.js") : "";
 
 /** @typedef {Record<string, string | undefined>} Variables */
 
@@ -93,11 +94,14 @@ function writeTrialNote(httpServer) {
   const bound = httpServer?.address();
   const address =
     bound && typeof bound === "object" ? [bound.address.replace(/^(::|0\.0\.0\.0)$/, "127.0.0.1"), bound.port] : null;
+  const note = join(FOLDER, "worker.json");
+  // Another process may serve the pages.
+  if (!address && existsSync(note)) return;
   const program = process.argv[1] ? relative(process.env.INIT_CWD ?? ".", process.argv[1]) : "node";
   const partial = join(FOLDER, `worker.${process.pid}`);
   try {
     writeFileSync(partial, JSON.stringify({ program, address }));
-    renameSync(partial, join(FOLDER, "worker.json"));
+    renameSync(partial, note);
   } catch {
     // The trial has ended, or this process has left its machine. The clients' port then says that it finds no pages.
   }

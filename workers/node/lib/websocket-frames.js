@@ -36,8 +36,8 @@ class FrameReader {
   /** The first byte of the frame whose payload is arriving, and how much of the payload is missing. */
   #first = 0;
   #missing = 0;
-  /** @type {Buffer[]} the parts of that payload, if it is a control frame's */
-  #controlParts = [];
+  /** @type {Buffer} the memory for that payload, if it comes in several reads */
+  #payload = NO_BYTES;
   /** The opcode of the message that has begun, or 0. */
   #messageOpcode = 0;
   /** @type {Buffer[]} */
@@ -70,8 +70,11 @@ class FrameReader {
         start = headerEnd;
       }
       const partEnd = Math.min(start + this.#missing, end);
+      if (this.#payload === NO_BYTES && partEnd - start < this.#missing)
+        this.#payload = Buffer.allocUnsafe(this.#missing);
+      if (this.#payload !== NO_BYTES) bytes.copy(this.#payload, this.#payload.length - this.#missing, start, partEnd);
       this.#missing -= partEnd - start;
-      this.#addPart(bytes, start, partEnd);
+      if (this.#missing === 0) this.#endFrame(bytes, start, partEnd);
       start = partEnd;
     }
   }
@@ -99,17 +102,20 @@ class FrameReader {
    * @param {number} start
    * @param {number} end
    */
-  #addPart(bytes, start, end) {
+  #endFrame(bytes, start, end) {
+    const own = this.#payload;
+    this.#payload = NO_BYTES;
     const opcode = this.#first & 0x0f;
-    const isLast = this.#missing === 0 && this.#first >= FINAL;
-    const parts = opcode >= Opcode.CLOSE ? this.#controlParts : this.#messageParts;
-    if (!isLast) return void parts.push(Buffer.from(bytes.subarray(start, end)));
-    const joined = () => Buffer.concat([...parts.splice(0), bytes.subarray(start, end)]);
-    if (opcode >= Opcode.CLOSE) return this.#handler.control(opcode, joined());
+    const kept = () => (own === NO_BYTES ? Buffer.from(bytes.subarray(start, end)) : own);
+    if (opcode >= Opcode.CLOSE) return this.#handler.control(opcode, kept());
+    const parts = this.#messageParts;
+    if (this.#first < FINAL) return void parts.push(kept());
     const isText = this.#messageOpcode === Opcode.TEXT;
     this.#messageOpcode = 0;
-    if (!isText) this.#handler.message(joined());
-    else this.#handler.message(parts.length === 0 ? bytes.toString(undefined, start, end) : joined().toString());
+    if (isText && own === NO_BYTES && parts.length === 0)
+      return this.#handler.message(bytes.toString(undefined, start, end));
+    const whole = parts.length === 0 ? kept() : Buffer.concat([...parts.splice(0), kept()]);
+    this.#handler.message(isText ? whole.toString() : whole);
   }
 }
 

@@ -1,6 +1,5 @@
 """Wraps the functions of other packages, and finds those that gevent or eventlet have replaced."""
 
-import copy
 import functools
 import importlib
 import importlib.util
@@ -25,6 +24,18 @@ def wrap(module: str, path: str, wrapper: Callable[[Any], Callable[..., Any]]) -
     setattr(owner, name, replacement if owners else staticmethod(replacement))
 
 
+class WatchedLoader:
+    def __init__(self, loader: Any, then: Callable[[], None]) -> None:
+        self._loader, self._then = loader, then
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+    def exec_module(self, module: object) -> None:
+        self._loader.exec_module(module)
+        self._then()
+
+
 class ImportWatcher:
     def __init__(self, module: str, then: Callable[[], None]) -> None:
         self._module, self._then = module, then
@@ -39,9 +50,7 @@ class ImportWatcher:
         finally:
             self._is_searching = False
         if spec:
-            spec.loader = copy.copy(spec.loader)
-            execute = spec.loader.exec_module
-            spec.loader.exec_module = lambda module: (execute(module), self._then())
+            spec.loader = WatchedLoader(spec.loader, self._then)
         return spec  # type: ignore[no-any-return]
 
 

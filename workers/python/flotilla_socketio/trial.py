@@ -14,6 +14,9 @@ def write_note(program: object, listener: object) -> None:
     address = None
     if isinstance(listener, tuple):
         address = [{"0.0.0.0": "127.0.0.1", "::": "::1"}.get(listener[0], listener[0]), listener[1]]
+    # Another process may serve the pages.
+    if not address and Path(folder, "worker.json").exists():
+        return
     partial = Path(folder, f"worker.{os.getpid()}")
     # After a failure, the clients' port says that it finds no pages.
     with contextlib.suppress(OSError):

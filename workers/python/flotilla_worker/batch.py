@@ -4,7 +4,7 @@ import asyncio
 import itertools
 import threading
 from collections.abc import Callable
-from contextvars import ContextVar
+from contextvars import ContextVar, Token
 from typing import NamedTuple, ParamSpec
 
 from .push import PushClient, PushError
@@ -30,40 +30,40 @@ class Batch:
     """
 
     def __init__(self) -> None:
+        self.is_open = False
         self._calls: list[Call] = []
         self._characters = 0
-        self._is_open = False
+        self._has_effect = False
+        self._token: Token[Batch | None] | None = None
         # Tasks that begin inside the block share the batch.
         self._taking, self._sending = threading.Lock(), threading.Lock()
 
     def __enter__(self) -> None:
-        if not open_batch():
-            self._is_open = True
-            _batch.set(self)
+        if not ((outer := _batch.get()) and outer.is_open):
+            self.is_open, self._token = True, _batch.set(self)
 
     def __exit__(self, *_: object) -> None:
-        try:
-            self.send()
-        finally:
-            self._is_open = False
+        self._close()
+        self.send()
 
     async def __aenter__(self) -> None:
         self.__enter__()
 
     async def __aexit__(self, *_: object) -> None:
-        try:
-            while self._calls:
-                await asyncio.to_thread(self.send)
-        finally:
-            self._is_open = False
+        self._close()
+        await asyncio.to_thread(self.send)
+
+    def _close(self) -> None:
+        self.is_open = False
+        if self._token:
+            _batch.reset(self._token)
+            self._token = None
 
     @property
-    def is_full(self) -> bool:
-        return len(self._calls) >= MAX_CALLS or self._characters >= MAX_CHARACTERS
+    def is_due(self) -> bool:
+        return not self.is_open or len(self._calls) >= MAX_CALLS or self._characters >= MAX_CHARACTERS
 
     def add(self, call: Call) -> None:
-        if self.is_full:
-            self.send()
         with self._taking:
             self._calls.append(call)
             self._characters += len(call.body)
@@ -72,19 +72,21 @@ class Batch:
         with self._sending:
             with self._taking:
                 calls, self._calls, self._characters = self._calls, [], 0
-            send_all(calls)
+            failed, error = post_all(calls)
+            self._has_effect |= failed < len(calls)
+        if error:
+            # A retry of the whole block would repeat the other calls.
+            error.happened = "unknown" if self._has_effect else error.happened
+            error.add_note(f"In a batch, {failed} of the last {len(calls)} calls have failed or may have failed")
+            raise error
 
 
 _batch = ContextVar[Batch | None]("flotilla_batch", default=None)
+_is_on_loop = ContextVar("flotilla_is_on_loop", default=False)
 
 
-def open_batch() -> Batch | None:
-    batch = _batch.get()
-    return batch if batch and batch._is_open else None
-
-
-def send_all(calls: list[Call]) -> None:
-    """A call that the nodes refuse does not stop the others. Any other failure does."""
+def post_all(calls: list[Call]) -> tuple[int, PushError | None]:
+    """Returns the number of failed calls, and the cause. Only a call that the nodes refuse does not stop the others."""
     parts = [list(part) for _, part in itertools.groupby(calls, lambda call: call.client)][::-1]
     failed, first_error = 0, None
     while parts:
@@ -93,15 +95,14 @@ def send_all(calls: list[Call]) -> None:
             post(part)
         except PushError as error:
             if error.status not in STATUSES_OF_ONE_CALL or error.happened != "no":
-                failed, first_error = failed + sum(map(len, (part, *parts))), error
-                break
-            if half := len(part) // 2:
-                parts += part[half:], part[:half]
-            else:
+                return failed + sum(map(len, (part, *parts))), error
+            if len(part) == 1:
                 failed, first_error = failed + 1, first_error or error
-    if first_error:
-        first_error.add_note(f"In a batch, {failed} of the last {len(calls)} calls have failed or may have failed")
-        raise first_error
+            elif error.code == "NotReplicated":
+                parts += ([call] for call in reversed(part))
+            else:
+                parts += part[len(part) // 2 :], part[: len(part) // 2]
+    return failed, first_error
 
 
 def post(calls: list[Call]) -> None:
@@ -112,17 +113,21 @@ def post(calls: list[Call]) -> None:
 
 
 def send_or_collect(call: Call) -> None:
-    if batch := open_batch():
-        batch.add(call)
-    else:
-        post([call])
+    if not (batch := _batch.get()):
+        return post([call])
+    batch.add(call)
+    if batch.is_due and not _is_on_loop.get():
+        batch.send()
 
 
 async def without_blocking(method: Callable[P, None], *args: P.args, **options: P.kwargs) -> None:
-    """Runs a method of `Emitter`. It needs a thread only to send."""
-    while (batch := open_batch()) and batch.is_full:
-        await asyncio.to_thread(batch.send)
-    if batch:
+    """Runs a method of `Emitter`. In a batch, it needs a thread only to send."""
+    if not (batch := _batch.get()):
+        return await asyncio.to_thread(method, *args, **options)
+    token = _is_on_loop.set(True)
+    try:
         method(*args, **options)
-    else:
-        await asyncio.to_thread(method, *args, **options)
+    finally:
+        _is_on_loop.reset(token)
+    if batch.is_due:
+        await asyncio.to_thread(batch.send)

@@ -105,7 +105,7 @@ def test_kept_manager_that_is_set_late_gets_the_rooms_and_replaces_the_earlier_o
 @pytest.mark.parametrize("room", [7, ("game", 7)])
 def test_room_that_is_no_string_is_found_by_its_name(server, room):
     registry = Registry(server)
-    sockets = [Mock(sid=sid, eio_sid=sid, namespace="/", rooms={}, first_rooms=[]) for sid in "abc"]
+    sockets = [Mock(sid=sid, eio_sid=sid, namespace="/", rooms={}, first_rooms=[], environ={}) for sid in "abc"]
     for socket in sockets:
         registry.add(socket)
     registry.enter(sockets[0], room)

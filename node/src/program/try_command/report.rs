@@ -29,6 +29,8 @@ const LONG_PATIENCE: Duration = Duration::from_secs(45);
 
 const PORT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+const STILL_WAITING: &str = "still waiting for a worker. If your server has started already:";
+
 const CURE_FOR_NODE: &str = "\
   Make this the first line of its entry file. Bun, Deno, pm2, Yarn 4 and Turborepo can need it:
       import \"@flotilla/socket.io/register\";      or: require(\"@flotilla/socket.io/register\");
@@ -63,11 +65,7 @@ pub(super) async fn wait_for_worker(
         let finding = wait_for_plain_server(tree.clone()).await;
         // Only a worker can have sent options.
         if cluster.options().is_empty() {
-            warn(&format!(
-                "your application is NOT on Flotilla so far: {finding}, but no worker has \
-                 connected.\n  {}\n",
-                cure(launch)
-            ));
+            warn(&format!("{finding}\n  {}\n", cure(launch)));
         }
         std::future::pending().await
     };
@@ -77,7 +75,7 @@ pub(super) async fn wait_for_worker(
     }
 }
 
-/// Resolves when the application seems to serve by itself, to the sign of that.
+/// Resolves to a sentence when the application serves by itself, or may do so.
 async fn wait_for_plain_server(mut tree: ProcessTree) -> String {
     let mut opened_at = BTreeMap::new();
     let mut probed = BTreeSet::new();
@@ -85,15 +83,18 @@ async fn wait_for_plain_server(mut tree: ProcessTree) -> String {
         sleep(PORT_CHECK_INTERVAL).await;
         let Some(ports) = system::listening_ports(tree.update().iter().copied()) else {
             sleep(LONG_PATIENCE).await;
-            return format!("it has run for {} s", LONG_PATIENCE.as_secs());
+            return STILL_WAITING.to_owned();
         };
         for port in ports {
             let age = opened_at.entry(port).or_insert_with(Instant::now).elapsed();
             if age >= LONG_PATIENCE {
-                return format!("it has listened at port {port} for {} s", age.as_secs());
+                return STILL_WAITING.to_owned();
             }
             if age >= PATIENCE && probed.insert(port) && serves_socket_io(port).await {
-                return format!("it serves Socket.IO at port {port}");
+                return format!(
+                    "your application is NOT on Flotilla so far: it serves Socket.IO at port \
+                     {port}, but no worker has connected."
+                );
             }
         }
     }
