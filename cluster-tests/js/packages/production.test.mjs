@@ -19,6 +19,8 @@ import {
   watchClients,
 } from "./guide.mjs";
 
+/** A standby takes over by a restart. */
+const SUPERVISE = onAll("ssh root@$N touch /run/flotilla-app.supervised");
 const [, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, PUSH, DEPLOY, ADD_RUST] = blocks("production", "sh");
 const THREE_ALIVE = /(^10\.0\.0\.\d +(leader|voter) +alive .*\n){3}/m;
 const CLIENT = `require('${path("../node_modules/socket.io-client")}')`;
@@ -258,7 +260,7 @@ describe(
           await paste(
             `cp ${path("../../../workers/test/apps/feathers/app.mjs")} flotilla/app/; echo HOST=:: >> flotilla/app.env`,
           );
-          await paste(`flotilla init --shared-state\n${ADD_NODE_APP}`);
+          await paste(`${SUPERVISE}\nflotilla init --shared-state\n${ADD_NODE_APP}`);
           await runLoop(shell, INSTALL);
           const login =
             "on('connect', function () { this.emit('create', 'logins', {}, (_, { pid }) => console.log('feathers in', pid)) })";
@@ -335,6 +337,7 @@ app.other_asgi_app = who
       });
 
       await t.test("with --shared-state, Flask can count one proxy", async () => {
+        await paste(SUPERVISE);
         write("requirements.txt", "gunicorn\nflask-socketio");
         write(
           "main.py",
