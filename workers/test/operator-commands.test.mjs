@@ -139,6 +139,8 @@ test("a client without a worker is a problem, whether the last worker was lost o
     await ask(await connect(t, other.url), "echo", 1);
     await worker.stop(signal);
     await untilStatus(/Problems:\n- n2 has no worker/, 1);
-    assert.equal((await node.status()).degraded, false);
+    const { degraded, warnings } = await node.status();
+    const hasCrashed = signal === "SIGKILL";
+    assert.deepEqual([degraded, /has crashed/.test(warnings.join())], [hasCrashed, hasCrashed]);
   }
 });
