@@ -1,4 +1,7 @@
-"""Runs the commands of all suites on empty test files, with programs that only print what they would test."""
+"""Runs the commands of all suites on empty test files, with programs that only print what they would test.
+
+Also checks the direction of the imports between the two folders of tests.
+"""
 
 import contextlib
 import os
@@ -77,6 +80,14 @@ class Files(unittest.TestCase):
     def test_suite_does_not_repeat_the_files_of_the_daily_size_that_it_includes(self) -> None:
         for name in ("workers-test", "push-test"):
             self.assertEqual(set(self.files_of(name)) & set(self.files_of(f"{name}.daily")), set())
+
+
+class Imports(unittest.TestCase):
+    def test_workers_import_nothing_from_cluster_tests(self) -> None:
+        imports = re.compile(r"""\b(from|import|require)[ (]+["'`][./]*/cluster-tests/""")
+        sources = [name for name in FILES if re.fullmatch(r"workers/.*\.[cm]?[jt]sx?", name)]
+        importers = [name for name in sources if imports.search((ROOT / name).read_text())]
+        self.assertEqual(importers, [], "move the helper that these files import to workers/test/lib")
 
 
 if __name__ == "__main__":

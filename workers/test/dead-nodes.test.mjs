@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { describe, test } from "node:test";
 import { WebSocket, WebSocketServer } from "ws";
-import { Network } from "../../cluster-tests/js/lib/network.mjs";
+import { Network } from "./lib/routes.mjs";
 import { ask, connect, next } from "./lib/clients.mjs";
 import { path, startCluster, until, untilWorkers } from "./lib/cluster.mjs";
 import { portReserver } from "./lib/ports.mjs";

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
-import { pause } from "../../cluster-tests/js/lib/pause.mjs";
+import { pause } from "./lib/pause.mjs";
 import { ask, connect, next, open } from "./lib/clients.mjs";
 import { startCluster, until, untilWorkers } from "./lib/cluster.mjs";
 import { rawWorker } from "./lib/raw-worker.mjs";

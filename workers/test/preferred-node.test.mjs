@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
-import { Deployment } from "../../cluster-tests/js/lib/deployment.mjs";
+import { Deployment } from "./lib/deployment.mjs";
 import { connect } from "./lib/clients.mjs";
 import { PATIENT, path, startCluster, untilWorkers } from "./lib/cluster.mjs";
 import { rawWorker } from "./lib/raw-worker.mjs";

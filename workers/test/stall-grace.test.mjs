@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
-import { Deployment } from "../../cluster-tests/js/lib/deployment.mjs";
-import { pause } from "../../cluster-tests/js/lib/pause.mjs";
+import { Deployment } from "./lib/deployment.mjs";
+import { pause } from "./lib/pause.mjs";
 import { ask, connect } from "./lib/clients.mjs";
 import { PATIENT, path, untilWorkers } from "./lib/cluster.mjs";
 

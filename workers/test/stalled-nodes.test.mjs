@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { describe, test } from "node:test";
-import { Deployment } from "../../cluster-tests/js/lib/deployment.mjs";
+import { Deployment } from "./lib/deployment.mjs";
 import { ask, connect, next } from "./lib/clients.mjs";
 import { PATIENT, path, untilWorkers } from "./lib/cluster.mjs";
 

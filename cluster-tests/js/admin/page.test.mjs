@@ -6,7 +6,7 @@ import http from "node:http";
 import { describe, test } from "node:test";
 import { io } from "socket.io-client";
 import { three } from "../lib/nodes.mjs";
-import { openBrowser } from "../lib/pages.mjs";
+import { openBrowser } from "../../../workers/test/lib/pages.mjs";
 import { until } from "../lib/until.mjs";
 
 /** Serves a node below `/rt/` and strips that prefix, as nginx does with `proxy_pass http://node/;`. */

@@ -5,7 +5,7 @@ import { test } from "node:test";
 import sift from "sift";
 import { connectApi } from "../lib/apiio.mjs";
 import { three } from "../lib/nodes.mjs";
-import { SEED, pick, random } from "../lib/random.mjs";
+import { SEED, pick, random } from "../../../workers/test/lib/random.mjs";
 
 const QUERIES = 4000;
 

@@ -5,7 +5,7 @@ import { describe, test } from "node:test";
 import { connect, unique } from "../lib/client.mjs";
 import { message, say, showsOnline, visit } from "../lib/demo-page.mjs";
 import { three } from "../lib/nodes.mjs";
-import { openBrowser } from "../lib/pages.mjs";
+import { openBrowser } from "../../../workers/test/lib/pages.mjs";
 
 const DEMO = { namespace: "/relay-demo" };
 

@@ -5,7 +5,7 @@ import { describe, test } from "node:test";
 import { join } from "node:path";
 import { connect, unique } from "../lib/client.mjs";
 import { three } from "../lib/nodes.mjs";
-import { openBrowser } from "../lib/pages.mjs";
+import { openBrowser } from "../../../workers/test/lib/pages.mjs";
 import { packageFolder, printVersions } from "../lib/versions.mjs";
 
 printVersions("socket.io-client-2");

@@ -5,7 +5,7 @@ import { randomUUID } from "node:crypto";
 import { io } from "socket.io-client";
 import { connect } from "../../../workers/client/dist/index.js";
 import { PATIENT } from "../../../workers/test/lib/cluster.mjs";
-import { Deployment } from "../lib/deployment.mjs";
+import { Deployment } from "../../../workers/test/lib/deployment.mjs";
 
 export async function planSite(t, settings) {
   const site = new Deployment(t);

@@ -13,9 +13,9 @@ import {
   unpackRelease,
 } from "../../../workers/test/lib/releases.mjs";
 import { threadsNamed } from "../../../workers/test/lib/usage.mjs";
-import { Deployment } from "../lib/deployment.mjs";
-import { HAS_MANY_CORES } from "../lib/machine.mjs";
-import { workerEnvironment } from "../lib/manual-configs.mjs";
+import { Deployment } from "../../../workers/test/lib/deployment.mjs";
+import { HAS_MANY_CORES } from "../../../workers/test/lib/machine.mjs";
+import { workerEnvironment } from "../../../workers/test/lib/manual-configs.mjs";
 import { KEY } from "../push/push.mjs";
 import { MAX_AGE, hasWorkers, settingsOf } from "./setups.mjs";
 

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { connectAll, unique } from "../lib/client.mjs";
 import { three } from "../lib/nodes.mjs";
-import { twoPages } from "../lib/pages.mjs";
+import { twoPages } from "../../../workers/test/lib/pages.mjs";
 
 async function clients(t) {
   const all = await connectAll(t, three);

@@ -11,7 +11,7 @@ import { describe, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { trackStart } from "../../../workers/test/lib/starts.mjs";
 import { message, say, showsOnline, visit } from "../lib/demo-page.mjs";
-import { openBrowser } from "../lib/pages.mjs";
+import { openBrowser } from "../../../workers/test/lib/pages.mjs";
 import { until } from "../lib/until.mjs";
 
 const path = (relative) => fileURLToPath(new URL(`../../../${relative}`, import.meta.url));

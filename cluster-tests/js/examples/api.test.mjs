@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { three } from "../lib/nodes.mjs";
-import { twoPages } from "../lib/pages.mjs";
+import { twoPages } from "../../../workers/test/lib/pages.mjs";
 
 describe("the page", () => {
   const open = twoPages();

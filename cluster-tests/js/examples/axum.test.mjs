@@ -8,7 +8,7 @@ import { test } from "node:test";
 import { io } from "socket.io-client";
 import { argumentsOf, FLOTILLA, PATIENT, Process, until } from "../../../workers/test/lib/cluster.mjs";
 import { portReserver } from "../../../workers/test/lib/ports.mjs";
-import { HAPROXY, haproxyConfig } from "../lib/manual-configs.mjs";
+import { HAPROXY, haproxyConfig } from "../../../workers/test/lib/manual-configs.mjs";
 
 const SHOP = join(dirname(FLOTILLA), "examples/axum");
 // Longer than the rest of a drain, so that a node which did not wait would lose rows.

@@ -13,7 +13,7 @@ import { promisify } from "node:util";
 import { trackStart } from "../../../workers/test/lib/starts.mjs";
 import { assertSurvives, chat as talk, openClients, planSite } from "../comeback/guide-checks.mjs";
 import { freePort } from "../lib/free-port.mjs";
-import { openBrowser } from "../lib/pages.mjs";
+import { openBrowser } from "../../../workers/test/lib/pages.mjs";
 import { until } from "../lib/until.mjs";
 
 const ROOT = fileURLToPath(new URL("../../../", import.meta.url));

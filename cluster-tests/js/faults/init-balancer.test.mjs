@@ -10,7 +10,7 @@ import { ask, connect } from "../../../workers/test/lib/clients.mjs";
 import { Process, startCluster, until } from "../../../workers/test/lib/cluster.mjs";
 import { portReserver } from "../../../workers/test/lib/ports.mjs";
 import { PATIENCE } from "../../../workers/test/lib/until.mjs";
-import { HAPROXY, codeBlocks, haproxyConfig } from "../lib/manual-configs.mjs";
+import { HAPROXY, codeBlocks, haproxyConfig } from "../../../workers/test/lib/manual-configs.mjs";
 
 /** Long enough for HAProxy to mark a node as down, if it took the fault for silence. */
 const FAULT_MS = 8000;

@@ -17,7 +17,7 @@ import { createHash } from "node:crypto";
  * @property {string} name
  * @property {keyof typeof import("./injections.mjs").INJECTIONS} kind
  * @property {string[]} parts the nodes or the directions that fail
- * @property {import("../lib/network.mjs").Rule} [rule]
+ * @property {import("../../../workers/test/lib/routes.mjs").Rule} [rule]
  * @property {number} [seconds] of each sync
  *
  * @typedef {object} Row

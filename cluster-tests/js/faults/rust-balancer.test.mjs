@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { Process } from "../../../workers/test/lib/cluster.mjs";
 import { portReserver } from "../../../workers/test/lib/ports.mjs";
-import { HAPROXY, haproxyConfig } from "../lib/manual-configs.mjs";
+import { HAPROXY, haproxyConfig } from "../../../workers/test/lib/manual-configs.mjs";
 
 /** Stands in for a program. It responds with its name, and with the status in the query. */
 async function startProgram(t, id, reserve) {

@@ -7,8 +7,8 @@ import {
   programOf,
   unpackRelease,
 } from "../../../workers/test/lib/releases.mjs";
-import { Deployment } from "../lib/deployment.mjs";
-import { nodeConfig } from "../lib/manual-configs.mjs";
+import { Deployment } from "../../../workers/test/lib/deployment.mjs";
+import { nodeConfig } from "../../../workers/test/lib/manual-configs.mjs";
 import { KEY, SECRET } from "../push/push.mjs";
 
 const IS_RELEASED = process.env.RELEASED === "1";

@@ -3,7 +3,7 @@
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
-import { LONG_PATIENCE } from "../lib/deployment.mjs";
+import { LONG_PATIENCE } from "../../../workers/test/lib/deployment.mjs";
 import { untilStatesAreEqual } from "../lib/states.mjs";
 import { PATIENCE } from "../lib/until.mjs";
 import { untilBlamed } from "./blame.mjs";

@@ -51,7 +51,7 @@ async function untilEqual(what, nodes, read, patience, beforeRetry) {
 /**
  * Waits until all nodes have the same state at the same index of the log. That needs a pause in the traffic.
  * `program` reads the node's disk.
- * @param {{id: string, addresses: {admin: string}, machine: import("./machine.mjs").Machine, program?: string}[]} nodes @param {number} patience
+ * @param {{id: string, addresses: {admin: string}, machine: import("../../../workers/test/lib/machine.mjs").Machine, program?: string}[]} nodes @param {number} patience
  */
 export async function untilStatesAreEqual(nodes, patience) {
   await untilEqual("equal states in the nodes' memory", nodes, readMemory, patience);

@@ -4,7 +4,7 @@ import { after, before, describe, test } from "node:test";
 import { readFileSync } from "node:fs";
 import { MODES, unique } from "../lib/client.mjs";
 import { three } from "../lib/nodes.mjs";
-import { launch } from "../lib/pages.mjs";
+import { launch } from "../../../workers/test/lib/pages.mjs";
 import { isMsgpack } from "../lib/parser.mjs";
 import { abilities, scenariosFor } from "./list.mjs";
 

@@ -5,7 +5,7 @@ import { describe, test } from "node:test";
 import { isDeepStrictEqual } from "node:util";
 import { connect, connectAll } from "../lib/client.mjs";
 import { three } from "../lib/nodes.mjs";
-import { twoPages } from "../lib/pages.mjs";
+import { twoPages } from "../../../workers/test/lib/pages.mjs";
 import { until } from "../lib/until.mjs";
 
 const none = { tea: 0, coffee: 0, mate: 0 };

@@ -13,7 +13,7 @@ import { constants, deflateRawSync } from "node:zlib";
 import io2 from "socket.io-client-2";
 import { Cluster } from "../../../workers/test/lib/cluster.mjs";
 import { connect } from "../lib/client.mjs";
-import { launch } from "../lib/pages.mjs";
+import { launch } from "../../../workers/test/lib/pages.mjs";
 import { Socket } from "../lib/raw.mjs";
 import { until, within } from "../lib/until.mjs";
 import { packageFolder } from "../lib/versions.mjs";

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { connectAll, unique } from "../lib/client.mjs";
-import { pause } from "../lib/pause.mjs";
+import { pause } from "../../../workers/test/lib/pause.mjs";
 import { until } from "../lib/until.mjs";
 import { counted, heardBy, membersOf, message, namesIn, range, start, withParcels } from "./parcels.mjs";
 

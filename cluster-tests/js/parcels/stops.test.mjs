@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { unique } from "../lib/client.mjs";
-import { pause } from "../lib/pause.mjs";
+import { pause } from "../../../workers/test/lib/pause.mjs";
 import { until } from "../lib/until.mjs";
 import { counted, membersOf, message, namesIn, range, start } from "./parcels.mjs";
 

@@ -5,7 +5,7 @@ import { isDeepStrictEqual } from "node:util";
 import { PATIENT } from "../../../workers/test/lib/cluster.mjs";
 import { untilConnected } from "../../../workers/test/lib/connect.mjs";
 import { signToken } from "../../../workers/test/lib/tokens.mjs";
-import { Deployment } from "../lib/deployment.mjs";
+import { Deployment } from "../../../workers/test/lib/deployment.mjs";
 import { until } from "../lib/until.mjs";
 import { SECRET, SETTINGS, ok, open } from "../push/push.mjs";
 import { Backend, WEBHOOK_SECRET } from "./backend.mjs";

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { pause } from "../lib/pause.mjs";
+import { pause } from "../../../workers/test/lib/pause.mjs";
 import { until } from "../lib/until.mjs";
 import { call, connect, heardBy, note, start } from "./push.mjs";
 

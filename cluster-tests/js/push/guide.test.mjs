@@ -8,7 +8,7 @@ import { dirname, join } from "node:path";
 import { describe, test } from "node:test";
 import { promisify } from "node:util";
 import { FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
-import { openBrowser } from "../lib/pages.mjs";
+import { openBrowser } from "../../../workers/test/lib/pages.mjs";
 
 const GUIDE = readFileSync(path("../docs/push.md"), "utf8");
 const AUTHENTICATION = readFileSync(path("../docs/authentication.md"), "utf8");

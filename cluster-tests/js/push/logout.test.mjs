@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { SignJWT, decodeJwt } from "jose";
 import { Cluster, FLOTILLA, startCluster } from "../../../workers/test/lib/cluster.mjs";
 import { untilConnected } from "../../../workers/test/lib/connect.mjs";
-import { Machine, buildShim } from "../lib/machine.mjs";
+import { Machine, buildShim } from "../../../workers/test/lib/machine.mjs";
 import { again, until, within } from "../lib/until.mjs";
 import { startSite } from "../presence/site.mjs";
 import { SECRET, SETTINGS, call, heardBy, note, ok, open, tokenFor } from "./push.mjs";

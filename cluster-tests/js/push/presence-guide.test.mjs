@@ -10,7 +10,7 @@ import { join } from "node:path";
 import { describe, test } from "node:test";
 import { isDeepStrictEqual, promisify } from "node:util";
 import { FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
-import { openBrowser } from "../lib/pages.mjs";
+import { openBrowser } from "../../../workers/test/lib/pages.mjs";
 import { reservedPort } from "../../../workers/test/lib/ports.mjs";
 import { until } from "../lib/until.mjs";
 import { ok, open as openClient, tokenFor } from "./push.mjs";

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, before, describe, test } from "node:test";
 import { untilConnected } from "../../../workers/test/lib/connect.mjs";
-import { pause } from "../lib/pause.mjs";
+import { pause } from "../../../workers/test/lib/pause.mjs";
 import { again, until, within } from "../lib/until.mjs";
 import { Backend, WEBHOOK_SECRET, range, tokenOf } from "../presence/site.mjs";
 import { RETRY_OPTIONS } from "./plain-page.mjs";

@@ -13,7 +13,7 @@ import { SignJWT, generateKeyPair } from "jose";
 import io2 from "socket.io-client-2";
 import * as msgpack from "socket.io-msgpack-parser";
 import { FLOTILLA, Process, path, startCluster } from "../../../workers/test/lib/cluster.mjs";
-import { openBrowser } from "../lib/pages.mjs";
+import { openBrowser } from "../../../workers/test/lib/pages.mjs";
 import { until } from "../lib/until.mjs";
 import { SECRET, SETTINGS, ok, open, start, tokenFor } from "./push.mjs";
 

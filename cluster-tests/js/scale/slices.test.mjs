@@ -8,7 +8,7 @@ import { FLOTILLA, PATIENT, untilWorkers } from "../../../workers/test/lib/clust
 import { newAsk, rawWorker } from "../../../workers/test/lib/raw-worker.mjs";
 import { serve } from "../../../workers/test/lib/servers.mjs";
 import { again, until } from "../../../workers/test/lib/until.mjs";
-import { pause } from "../lib/pause.mjs";
+import { pause } from "../../../workers/test/lib/pause.mjs";
 import { call, connect, heardBy, note, ok } from "../push/push.mjs";
 import { range } from "../storms/setups.mjs";
 import { Site } from "./site.mjs";

@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { describe, test } from "node:test";
 import { connect } from "../../../workers/test/lib/clients.mjs";
 import { startCluster, untilWorkers } from "../../../workers/test/lib/cluster.mjs";
-import { openBrowser } from "../lib/pages.mjs";
+import { openBrowser } from "../../../workers/test/lib/pages.mjs";
 import { until } from "../lib/until.mjs";
 
 const DESKTOP = { viewport: { width: 1280, height: 800 } };

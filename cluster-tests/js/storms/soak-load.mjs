@@ -3,7 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { Agent, request } from "node:http";
 import { io } from "socket.io-client";
-import { pick, random } from "../lib/random.mjs";
+import { pick, random } from "../../../workers/test/lib/random.mjs";
 import { KEY } from "../push/push.mjs";
 import { range, tokenOf } from "./setups.mjs";
 

@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { PATIENT } from "../../../workers/test/lib/cluster.mjs";
 import { anonymousKiB, totalCpuMs } from "../../../workers/test/lib/usage.mjs";
-import { Deployment } from "../lib/deployment.mjs";
+import { Deployment } from "../../../workers/test/lib/deployment.mjs";
 import { KEY, SECRET } from "../push/push.mjs";
 
 /** The longest wait for a process. The soak must also pass on a busy machine. */

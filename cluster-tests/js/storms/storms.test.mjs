@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { startCluster } from "../../../workers/test/lib/cluster.mjs";
-import { pause } from "../lib/pause.mjs";
+import { pause } from "../../../workers/test/lib/pause.mjs";
 import { until, within } from "../lib/until.mjs";
 import { call, note, ok, open, start } from "../push/push.mjs";
 import { LightClient } from "./light-client.mjs";

@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { describe, test } from "node:test";
 import { connect } from "../../../workers/test/lib/clients.mjs";
 import { path } from "../../../workers/test/lib/cluster.mjs";
-import { openBrowser } from "../lib/pages.mjs";
+import { openBrowser } from "../../../workers/test/lib/pages.mjs";
 import { until } from "../lib/until.mjs";
 import { Reader } from "./reader.mjs";
 

@@ -6,7 +6,7 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
-import { launch } from "../../../cluster-tests/js/lib/pages.mjs";
+import { launch } from "../../test/lib/pages.mjs";
 import { FLOTILLA, Process, path, until } from "../../test/lib/cluster.mjs";
 
 const WIDE = { width: 1180, height: 760 };

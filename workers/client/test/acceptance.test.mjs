@@ -4,7 +4,7 @@
 import assert from "node:assert/strict";
 import { after, before, describe, test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
-import { launch } from "../../../cluster-tests/js/lib/pages.mjs";
+import { launch } from "../../test/lib/pages.mjs";
 import { FLOTILLA } from "../../test/lib/cluster.mjs";
 import { NEWEST_RELEASE, RELEASED_COMPATIBILITY, releasedProgram } from "../../test/lib/releases.mjs";
 import { startSite, until } from "./site.mjs";

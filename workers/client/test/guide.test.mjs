@@ -5,7 +5,7 @@ import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, 
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { test } from "node:test";
-import { launch } from "../../../cluster-tests/js/lib/pages.mjs";
+import { launch } from "../../test/lib/pages.mjs";
 import { FLOTILLA, Process, path } from "../../test/lib/cluster.mjs";
 import { portReserver } from "../../test/lib/ports.mjs";
 

@@ -5,7 +5,7 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
 import { buildSync } from "esbuild";
-import { Deployment } from "../../../cluster-tests/js/lib/deployment.mjs";
+import { Deployment } from "../../test/lib/deployment.mjs";
 import { PATIENT, path, until as untilWithin } from "../../test/lib/cluster.mjs";
 import { signToken } from "../../test/lib/tokens.mjs";
 

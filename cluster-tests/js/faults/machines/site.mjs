@@ -5,9 +5,9 @@ import { execFileSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { FLOTILLA, Process, argumentsOf, path } from "../../../../workers/test/lib/cluster.mjs";
-import { Deployment } from "../../lib/deployment.mjs";
-import { Machine, buildShim } from "../../lib/machine.mjs";
-import { HAPROXY } from "../../lib/manual-configs.mjs";
+import { Deployment } from "../../../../workers/test/lib/deployment.mjs";
+import { Machine, buildShim } from "../../../../workers/test/lib/machine.mjs";
+import { HAPROXY } from "../../../../workers/test/lib/manual-configs.mjs";
 
 const ADDRESSES = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 const PORTS = { listen: 3001, admin: 4001, cluster: 5001, gateway: 6001, push: 7001 };

@@ -4,7 +4,7 @@ import { dirname, join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { FLOTILLA, untilWorkers } from "../../../../workers/test/lib/cluster.mjs";
 import { anonymousKiB } from "../../../../workers/test/lib/usage.mjs";
-import { Deployment } from "../../lib/deployment.mjs";
+import { Deployment } from "../../../../workers/test/lib/deployment.mjs";
 import { PATIENCE, within } from "../../lib/until.mjs";
 import { WEBHOOK_SECRET } from "../../presence/backend.mjs";
 import { scrape } from "../blame.mjs";

@@ -5,7 +5,7 @@ import { execFileSync } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { FLOTILLA, path } from "../../../workers/test/lib/cluster.mjs";
+import { FLOTILLA, path } from "./cluster.mjs";
 
 export const { HAPROXY = "/usr/sbin/haproxy", NGINX = "/usr/sbin/nginx" } = process.env;
 

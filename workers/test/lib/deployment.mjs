@@ -5,12 +5,12 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
-import { FLOTILLA, Process, argumentsOf, metricOf, path } from "../../../workers/test/lib/cluster.mjs";
-import { portReserver } from "../../../workers/test/lib/ports.mjs";
-import { Service } from "../../../workers/test/lib/service.mjs";
+import { FLOTILLA, Process, argumentsOf, metricOf, path } from "./cluster.mjs";
+import { portReserver } from "./ports.mjs";
+import { Service } from "./service.mjs";
 import { Machine, buildShim } from "./machine.mjs";
 import { HAPROXY, NGINX, haproxyConfig, nginxConfig, nodeConfig } from "./manual-configs.mjs";
-import { Network, portOf } from "./network.mjs";
+import { Network, portOf } from "./routes.mjs";
 import { PATIENCE, until } from "./until.mjs";
 
 /** One wait of a deployment can span faults, elections and restarts. */

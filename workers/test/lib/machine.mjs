@@ -5,7 +5,7 @@ import { closeSync, openSync, readFileSync, readdirSync, writeFileSync, writeSyn
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { crc32 } from "node:zlib";
-import { portOf } from "./network.mjs";
+import { portOf } from "./routes.mjs";
 
 /** The fields of `faults` in machine.c. */
 const [SYNC, CLOCK, FULL, SKIP] = [0, 1, 2, 3];

@@ -1,11 +1,9 @@
 // Pages in Debian's Chromium, for tests that open them.
 
+import { createRequire } from "node:module";
 import { after, before } from "node:test";
 import { chromium } from "playwright-core";
 import { PATIENCE } from "./until.mjs";
-import { printVersions } from "./versions.mjs";
-
-printVersions("playwright-core");
 
 /** Keeps Chromium from asking the network for anything but the pages: here is none to answer. */
 const FLAGS = [
@@ -21,7 +19,8 @@ const FLAGS = [
 export async function launch() {
   const executablePath = process.env.CHROMIUM ?? "/usr/bin/chromium";
   const browser = await chromium.launch({ executablePath, headless: true, args: FLAGS });
-  console.log(`chromium ${browser.version()}`);
+  const playwright = createRequire(import.meta.url)("playwright-core/package.json");
+  console.log(`chromium ${browser.version()}, playwright-core ${playwright.version}`);
   return browser;
 }
 
