@@ -7,7 +7,7 @@ import { WebSocket, WebSocketServer } from "ws";
 import { Network } from "./lib/routes.mjs";
 import { ask, connect, next } from "./lib/clients.mjs";
 import { path, startCluster, until, untilWorkers } from "./lib/cluster.mjs";
-import { portReserver } from "./lib/ports.mjs";
+import { addressReserver } from "./lib/ports.mjs";
 import { rawWorker } from "./lib/raw-worker.mjs";
 import { serve } from "./lib/servers.mjs";
 
@@ -41,9 +41,8 @@ describe("a node fails", { concurrency: 2 }, () => {
 
   for (const side of ["client", "worker"]) {
     test(`a reset at the ${side}'s node ends nothing, and a refusal costs one reconnect`, async (t) => {
-      const reserve = await portReserver(t);
-      const address = async () => `127.0.0.1:${await reserve()}`;
-      const network = new Network(t, address);
+      const address = addressReserver(t);
+      const network = new Network(t);
       // Only the connections to the second node pass the proxy.
       const { target, proxy } = await network.addRoute("n1", "n2", await address());
       const cluster = await startCluster(t, 1, LONG_LEASE);

@@ -2,13 +2,13 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { chromium } from "playwright-core";
 import { FLOTILLA, Process, path } from "./lib/cluster.mjs";
+import { launch } from "./lib/pages.mjs";
 
 test("two pages keep talking when both processes of the chat are stopped", async (t) => {
   const example = new Process(process.execPath, [path("example/run.mjs")], { PORT: "0", FLOTILLA_BIN: FLOTILLA });
   t.after(() => example.stop("SIGINT"));
-  const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium" });
+  const browser = await launch();
   t.after(() => browser.close());
   const pids = () => [...example.output.matchAll(/kill -9 (\d+)/g)].map((match) => Number(match[1]));
   await example.until("two processes", () => pids().length === 2);

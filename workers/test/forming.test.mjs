@@ -3,12 +3,12 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
-import { cpSync, existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { cpSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
-import { FLOTILLA, PATIENT, Process, argumentsOf, startCluster } from "./lib/cluster.mjs";
+import { FLOTILLA, NodeProcess, PATIENT, startCluster } from "./lib/cluster.mjs";
 
 const newSecret = () => randomBytes(24).toString("hex");
 // The resolver needs no DNS for these two. It rejects the first, and reads the second as 127.0.1.1.
@@ -17,7 +17,7 @@ const AT_LOOPBACK = "127.0.257";
 
 /** Machines whose nodes need not get ready. Each has a data_dir, and an address for its peers. */
 async function machines(t, count) {
-  /** @type {Process[]} */
+  /** @type {NodeProcess[]} */
   const processes = [];
   t.after(() => Promise.all(processes.map((it) => it.stop("SIGKILL"))));
   const cluster = await startCluster(t, 0);
@@ -25,18 +25,15 @@ async function machines(t, count) {
     const dataDir = join(cluster.directory, name);
     const address = await cluster.reserve();
     const start = async (settings) => {
-      const file = join(dataDir, "addresses.json");
-      rmSync(file, { force: true });
+      rmSync(join(dataDir, "addresses.json"), { force: true });
       const own = { "node.name": name, data_dir: dataDir, "cluster.address": address, "raft.durability": "os" };
       const ports = { "listen.address": "127.0.0.1:0", "admin.address": "127.0.0.1:0" };
-      const node = new Process(FLOTILLA, argumentsOf({ ...PATIENT, ...own, ...ports, ...settings }));
+      const node = new NodeProcess(FLOTILLA, { ...PATIENT, ...own, ...ports, ...settings });
       processes.push(node);
-      await node.until("the addresses", () => existsSync(file));
-      const { admin } = JSON.parse(readFileSync(file, "utf8"));
-      const status = () => fetch(`http://${admin}/status`).then((response) => response.json());
-      const shows = (what, holds) => node.until(what, async () => holds(await status()) || delay(200));
+      await node.untilListening();
+      const shows = (what, holds) => node.until(what, async () => holds(await node.status()) || delay(200));
       const reports = (text) => shows(text, ({ problems }) => problems.some((problem) => problem.includes(text)));
-      return Object.assign(node, { status, shows, reports, ready: () => shows("readiness", ({ ready }) => ready) });
+      return Object.assign(node, { shows, reports, ready: () => shows("readiness", ({ ready }) => ready) });
     };
     const copyTo = (other) => cpSync(dataDir, other.dataDir, { recursive: true });
     return { dataDir, address, start, copyTo };

@@ -3,9 +3,9 @@
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { chromium } from "playwright-core";
 import { path, startCluster, until, untilWorkers } from "./lib/cluster.mjs";
 import { launch } from "./lib/launch.mjs";
+import { launch as launchBrowser } from "./lib/pages.mjs";
 import { reservedPort } from "./lib/ports.mjs";
 
 /** The files that each guide tells its reader to save, by the language of their block, and the start command. */
@@ -32,7 +32,7 @@ for (const [guide, { files, command }] of Object.entries(GUIDES)) {
     const url = `http://127.0.0.1:${port}/`;
     await until("the page", async () => (await fetch(url).catch(() => undefined))?.ok);
 
-    const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium" });
+    const browser = await launchBrowser();
     t.after(() => browser.close());
     const tabs = [await browser.newPage(), await browser.newPage()];
     for (const tab of tabs) await tab.goto(url);

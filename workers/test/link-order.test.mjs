@@ -195,7 +195,7 @@ describe("a living worker", { concurrency: 2 }, () => {
     const settings = { "cluster.lease": "4s" };
     const cluster = await startCluster(t, 1, settings);
     const [healthy, sick] = [cluster.nodes[0], await cluster.addNode(settings)];
-    const network = new Network(t, () => cluster.reserve());
+    const network = new Network(t);
     const routes = [];
     for (const node of [sick, healthy]) routes.push(await network.addRoute("worker", node, node.addresses.gateway));
     const admitHealthy = await network.block(({ to }) => to === healthy, "refused");

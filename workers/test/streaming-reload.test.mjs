@@ -6,9 +6,9 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { join } from "node:path";
 import { test } from "node:test";
-import { chromium } from "playwright-core";
 import { path, startCluster, until, untilWorkers } from "./lib/cluster.mjs";
 import { startNetwork } from "./lib/network.mjs";
+import { launch } from "./lib/pages.mjs";
 
 const MANUAL = readFileSync(path("../docs/streaming.md"), "utf8");
 const [APP, , HANDLERS, PAGE] = [...MANUAL.matchAll(/```js\n(.*?)```/gs)].map(([, code]) => code);
@@ -34,7 +34,7 @@ async function openPage(t, url) {
   const server = createServer((_request, response) => response.end(html)).listen(0, "127.0.0.1");
   t.after(() => server.close());
   await once(server, "listening");
-  const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium" });
+  const browser = await launch();
   t.after(() => browser.close());
   const page = await browser.newPage();
   await page.goto(`http://127.0.0.1:${server.address().port}`);

@@ -38,7 +38,7 @@ async function startSite(t, [command, KIND]) {
 
 /** Three supervised workers, each with a link that can be cut, and clients that add notes all the time. */
 async function superviseUnderLoad(t, { cluster, start }, hasPages) {
-  const network = new Network(t, () => cluster.reserve());
+  const network = new Network(t);
   const site = { network, acknowledged: [], workers: [], lastPid: 0 };
   let isOver = false;
   site.end = () => (isOver = true);
@@ -154,7 +154,7 @@ describe("a standby", { concurrency: 2 }, () => {
 
     test(`${name}: its age counts from its start, and its data stays old after a restart of all nodes`, async (t) => {
       const { cluster, start, add } = await startSite(t, PROGRAMS[name]);
-      const network = new Network(t, () => cluster.reserve());
+      const network = new Network(t);
       const route = await network.addRoute("late", "node", cluster.nodes[0].addresses.gateway);
       const repair = await network.block(() => true, "refused");
       const late = start({ FLOTILLA_URL: `ws://${route.proxy}`, FLOTILLA_TAKEOVER: "restart" });

@@ -6,12 +6,7 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { setTimeout as delay } from "node:timers/promises";
 import { FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
-import {
-  NEWEST_RELEASE,
-  RELEASED_COMPATIBILITY,
-  programOf,
-  unpackRelease,
-} from "../../../workers/test/lib/releases.mjs";
+import { NEWEST_RELEASE, programOf, unpackRelease } from "../../../workers/test/lib/releases.mjs";
 import { threadsNamed } from "../../../workers/test/lib/usage.mjs";
 import { Deployment } from "../../../workers/test/lib/deployment.mjs";
 import { HAS_MANY_CORES } from "../../../workers/test/lib/machine.mjs";
@@ -66,10 +61,7 @@ export class Site extends Deployment {
     if (setup.production) this.useProductionConfig();
     await this.useMachines();
     for (const [at, node] of this.nodes.entries()) {
-      if (this.#isReleased("releasedNodes", at)) {
-        node.program = programOf(NEWEST_RELEASE);
-        node.settings.compatibility = RELEASED_COMPATIBILITY;
-      }
+      if (this.#isReleased("releasedNodes", at)) node.program = programOf(NEWEST_RELEASE);
       this.#recordFaults("node", node);
     }
     // Workers must cope with nodes that are still starting.

@@ -4,13 +4,13 @@ import assert from "node:assert/strict";
 import { execSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { trackStart } from "../../../workers/test/lib/starts.mjs";
 import { message, say, showsOnline, visit } from "../lib/demo-page.mjs";
+import { isFree } from "../lib/free-port.mjs";
 import { openBrowser } from "../../../workers/test/lib/pages.mjs";
 import { until } from "../lib/until.mjs";
 
@@ -18,14 +18,6 @@ const path = (relative) => fileURLToPath(new URL(`../../../${relative}`, import.
 const PROGRAMS = process.env.PROGRAMS ?? path("target/programs");
 const IS_SCREENSHOT = process.env.UPDATE_SCREENSHOT === "1";
 const WITH_CLIENT = ["--client-dir", path("node/web/node_modules/socket.io-client/dist")];
-
-function isFree(port) {
-  const server = createServer();
-  return new Promise((resolve) => {
-    server.once("error", () => resolve(false));
-    server.listen(port, "127.0.0.1", () => server.close(() => resolve(true)));
-  });
-}
 
 /** A first port for the runner: it takes three ports there, 1000, 2000 and 4000 above. Other suites use 20,000 and up. */
 async function firstPort() {

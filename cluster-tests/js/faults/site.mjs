@@ -1,12 +1,7 @@
 // The deployment of a row: a set-up for production on one machine, with a route for each direction.
 
 import { path } from "../../../workers/test/lib/cluster.mjs";
-import {
-  NEWEST_RELEASE,
-  RELEASED_COMPATIBILITY,
-  programOf,
-  unpackRelease,
-} from "../../../workers/test/lib/releases.mjs";
+import { NEWEST_RELEASE, programOf, unpackRelease } from "../../../workers/test/lib/releases.mjs";
 import { Deployment } from "../../../workers/test/lib/deployment.mjs";
 import { nodeConfig } from "../../../workers/test/lib/manual-configs.mjs";
 import { KEY, SECRET } from "../push/push.mjs";
@@ -36,7 +31,6 @@ export async function planProduction(deployment, count, settings, voters) {
     "push.keys": KEY,
     "log.filter": "info,openraft=error,flotilla::disconnects=debug",
     ...(!IS_TIMED && CALM),
-    ...(IS_RELEASED && { compatibility: RELEASED_COMPATIBILITY }),
   };
   await deployment.planNodes(count, { ...common, ...settings }, voters);
   deployment.useProductionConfig();

@@ -5,16 +5,17 @@ import { createServer } from "node:net";
 // Below the ports that the system gives to outgoing connections, and below those of other suites.
 let nextPort = 10_000 + (process.pid % 90) * 20;
 
+export function isFree(port) {
+  const server = createServer();
+  return new Promise((resolve) => {
+    server.once("error", () => resolve(false));
+    server.listen(port, "127.0.0.1", () => server.close(() => resolve(true)));
+  });
+}
+
 export async function freePort() {
   for (;;) {
     const port = (nextPort += 1);
-    const server = createServer();
-    const isFree = await new Promise((resolve) => {
-      server.once("error", () => resolve(false));
-      server.listen(port, "127.0.0.1", () => resolve(true));
-    });
-    if (!isFree) continue;
-    await new Promise((resolve) => server.close(resolve));
-    return port;
+    if (await isFree(port)) return port;
   }
 }

@@ -1,7 +1,6 @@
 // A TCP line to a node that can be cut, and that knows when its client has gone over to WebSocket.
 
-import { once } from "node:events";
-import { connect, createServer } from "node:net";
+import { startProxy } from "../../../workers/test/lib/proxy.mjs";
 
 /** What a client sends on a WebSocket before its upgrade: the probe, as a masked frame. */
 const PROBE_BYTES = 12;
@@ -9,34 +8,15 @@ const PROBE_BYTES = 12;
 /** Opens the line; the test closes it at its end. It has the node's id, and a url of its own. */
 export async function openLine(t, node) {
   const lines = new Set();
-  const server = createServer((client) => {
-    const line = { client, upstream: connect(Number(new URL(node.url).port), "127.0.0.1"), isUpgraded: false };
+  const { address, cut } = await startProxy(t, (client) => {
+    const line = { client, isUpgraded: false };
     lines.add(line);
-    line.upstream.setNoDelay(true);
-    client.pipe(line.upstream).pipe(client);
+    client.on("close", () => lines.delete(line));
     watchUpgrade(line);
-    for (const end of [client, line.upstream]) {
-      end.on("error", () => {});
-      end.on("close", () => {
-        lines.delete(line);
-        client.destroy();
-        line.upstream.destroy();
-      });
-    }
+    return new URL(node.url).host;
   });
-  server.listen(0, "127.0.0.1");
-  await once(server, "listening");
-  const cut = () => lines.forEach(({ client }) => client.destroy());
-  t.after(() => {
-    cut();
-    server.close();
-  });
-  return {
-    ...node,
-    url: `http://127.0.0.1:${server.address().port}`,
-    isUpgraded: () => [...lines].some((line) => line.isUpgraded),
-    cut,
-  };
+  t.after(cut);
+  return { ...node, url: `http://${address}`, isUpgraded: () => [...lines].some((line) => line.isUpgraded), cut };
 }
 
 function watchUpgrade(line) {

@@ -16,7 +16,7 @@ const address = (file) => pathToFileURL(join(SITE, file)).href;
 
 /**
  * Types the query into the open search, and returns the link to the first result in this file.
- * @param {import("playwright-core").Page} page
+ * @param {object} page of Playwright
  * @param {string} query
  * @param {string} file
  */

@@ -6,7 +6,7 @@ import { after, before, describe, test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { launch } from "../../test/lib/pages.mjs";
 import { FLOTILLA } from "../../test/lib/cluster.mjs";
-import { NEWEST_RELEASE, RELEASED_COMPATIBILITY, releasedProgram } from "../../test/lib/releases.mjs";
+import { NEWEST_RELEASE, releasedProgram } from "../../test/lib/releases.mjs";
 import { startSite, until } from "./site.mjs";
 
 const IS_TIMED = process.env.TIMED === "1";
@@ -150,8 +150,7 @@ describe("the package on nodes", { concurrency: true }, () => {
     test(`of ${release ?? "this version"}`, { concurrency: true }, async (t) => {
       const program = release ? releasedProgram(t, release) : FLOTILLA;
       if (!program) return;
-      const settings = { ...PUBLISH, ...(release && { compatibility: RELEASED_COMPATIBILITY }) };
-      const site = await startSite(t, browser, program, settings);
+      const site = await startSite(t, browser, program, PUBLISH);
       const run = ([name, body]) => t.test(name, { timeout: 300_000 }, (t) => body(t, site));
       await Promise.all(Object.entries(CASES).map(run));
       for (const fault of Object.entries(FAULTS)) await run(fault);

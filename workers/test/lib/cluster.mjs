@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { text as readText } from "node:stream/consumers";
 import { setTimeout as delay } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
-import { reservedPort } from "./ports.mjs";
+import { addressReserver } from "./ports.mjs";
 import { RELEASED_COMPATIBILITY } from "./releases.mjs";
 import { trackStart } from "./starts.mjs";
 import { until, within } from "./until.mjs";
@@ -33,7 +33,7 @@ export const FLOTILLA = process.env.FLOTILLA_BIN ?? newestBuild();
 // Python must cache its bytecode: our package and the launchers are installed without it.
 const NOT_INHERITED = /^(FLOTILLA_|NODE_EXTRA_CA_CERTS$|PYTHONDONTWRITEBYTECODE$)/;
 const ENVIRONMENT = Object.fromEntries(Object.entries(process.env).filter(([name]) => !NOT_INHERITED.test(name)));
-const PYTHON = path(".venv/bin/python");
+export const PYTHON = path(".venv/bin/python");
 const RELEASED_PROGRAMS = path("../target/released/");
 const ANY_PORT = "127.0.0.1:0";
 const SHOWN_CHARS = 2000;
@@ -75,6 +75,9 @@ export const leanPython = (env) => ({
   // The import of aiohttp parses the system's certificates twice.
   SSL_CERT_FILE: devNull,
 });
+
+/** @param {string} file a program in JavaScript or Python */
+export const interpreterOf = (file) => (file.endsWith(".py") ? PYTHON : process.execPath);
 
 /**
  * For polling. `fetch` is slow to load, and each of its requests takes 60 % more CPU time.
@@ -129,15 +132,27 @@ export class Process {
   }
 }
 
-class Node extends Process {
-  async started(directory, patience) {
-    const file = join(directory, "addresses.json");
+/** One run of a node. `Cluster` and `Deployment` start all their nodes with it. */
+export class NodeProcess extends Process {
+  /**
+   * The program of a release gets the `compatibility` with which it behaves like today's, unless `settings` has one.
+   * @param {string} program
+   * @param {Record<string, any>} settings
+   * @param {{config?: string, env?: object}} [options] `config` is the path of a file with further settings
+   */
+  constructor(program, settings, { config, env } = {}) {
+    const defaults = program.startsWith(RELEASED_PROGRAMS) && { compatibility: RELEASED_COMPATIBILITY };
+    super(program, [...(config ? ["--config", config] : []), ...argumentsOf({ ...defaults, ...settings })], env);
+    this.settings = settings;
+  }
+
+  /** Waits for `addresses.json`. The caller must remove the file of an earlier run before the start. */
+  async untilListening(patience) {
+    const file = join(this.settings.data_dir, "addresses.json");
     await this.until("the addresses of a node", () => existsSync(file), patience);
     this.addresses = JSON.parse(readFileSync(file, "utf8"));
     this.url = `http://${this.addresses.listen}`;
     this.workersUrl = `ws://${this.addresses.gateway}`;
-    await this.until("a ready node", async () => (await this.status()).ready, patience);
-    return this;
   }
 
   async status() {
@@ -160,8 +175,12 @@ export class Cluster {
   #processes = [];
   /** @type {(() => unknown)[]} */
   #portReleases = [];
-  /** @type {Promise<unknown>} */
-  #lastReservation = Promise.resolve();
+
+  /**
+   * Resolves to an address that no other process is given until `stop`, also while its server is down.
+   * Calls resolve in their order, so nodes that are added together are numbered in that order.
+   */
+  reserve = addressReserver({ after: (release) => this.#portReleases.push(release) });
 
   /** `programs` has the program of each node, where that is not `FLOTILLA`. */
   constructor(programs = []) {
@@ -174,17 +193,6 @@ export class Cluster {
     const voters = async (node) => (await node.status()).members.filter(({ role }) => role !== "learner").length;
     for (const node of this.nodes) await node.until(`${count} voters`, async () => (await voters(node)) === count);
     return this;
-  }
-
-  /**
-   * Resolves to an address that no other process is given until `stop`, also while its server is down.
-   * Calls resolve in their order, so nodes that are added together are numbered in that order.
-   * @returns {Promise<string>}
-   */
-  async reserve() {
-    const hooks = { after: (release) => this.#portReleases.push(release) };
-    this.#lastReservation = this.#lastReservation.then(() => reservedPort(hooks));
-    return `127.0.0.1:${await this.#lastReservation}`;
   }
 
   /** Resolves to a ready node. After `start(3)`, it is a learner. */
@@ -209,14 +217,13 @@ export class Cluster {
     return this.#startNode(this.nodes.indexOf(node), program, all, patience);
   }
 
-  #startNode(place, program, settings, patience) {
-    const defaults = program.startsWith(RELEASED_PROGRAMS) && { compatibility: RELEASED_COMPATIBILITY };
-    const args = argumentsOf({ ...defaults, ...settings });
-    const node = new Node(program, args, { FLOTILLA_GATEWAY__KEYS: `["${this.key}"]` });
-    node.settings = settings;
+  async #startNode(place, program, settings, patience) {
+    const node = new NodeProcess(program, settings, { env: { FLOTILLA_GATEWAY__KEYS: `["${this.key}"]` } });
     this.nodes[place] = node;
     this.#processes.push(node);
-    return node.started(settings.data_dir, patience);
+    await node.untilListening(patience);
+    await node.until("a ready node", async () => (await node.status()).ready, patience);
+    return node;
   }
 
   /**
@@ -224,9 +231,8 @@ export class Cluster {
    * For a worker's own default, pass `FLOTILLA_HANDOVER` or `FLOTILLA_PROGRAM` as `undefined`.
    */
   spawn(file, nodes = this.nodes, env = {}) {
-    const command = file.endsWith(".py") ? PYTHON : process.execPath;
     const url = nodes.map((node) => node.workersUrl).join(",");
-    const worker = new Process(command, [file], {
+    const worker = new Process(interpreterOf(file), [file], {
       FLOTILLA_URL: url,
       FLOTILLA_KEY: this.key,
       FLOTILLA_HANDOVER: handoverOf(file, env),

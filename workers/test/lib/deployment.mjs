@@ -5,8 +5,8 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
-import { FLOTILLA, Process, argumentsOf, metricOf, path } from "./cluster.mjs";
-import { portReserver } from "./ports.mjs";
+import { FLOTILLA, NodeProcess, Process, interpreterOf, metricOf, path } from "./cluster.mjs";
+import { addressReserver } from "./ports.mjs";
 import { Service } from "./service.mjs";
 import { Machine, buildShim } from "./machine.mjs";
 import { HAPROXY, NGINX, haproxyConfig, nginxConfig, nodeConfig } from "./manual-configs.mjs";
@@ -15,8 +15,6 @@ import { PATIENCE, until } from "./until.mjs";
 
 /** One wait of a deployment can span faults, elections and restarts. */
 export const LONG_PATIENCE = 3 * PATIENCE;
-
-export const PYTHON = path(".venv/bin/python");
 
 /** Each start reads `program`, `config`, `settings` and `env`. A setting that is `undefined` is left out. */
 class Node extends Service {
@@ -33,8 +31,8 @@ class Node extends Service {
   }
 
   #spawn() {
-    const args = [...(this.config ? ["--config", this.config] : []), ...argumentsOf(this.settings)];
-    return new Process(this.program, args, { ...this.env, ...this.machine?.env });
+    const env = { ...this.env, ...this.machine?.env };
+    return new NodeProcess(this.program, this.settings, { config: this.config, env });
   }
 
   /** Resolves to the body, or to `undefined` if the admin port does not respond. */
@@ -63,23 +61,17 @@ export class Deployment {
   services = [];
   /** The URL of each balancer, by its name. */
   balancers = {};
-  #reserver;
 
   /** @param {{after(end: () => unknown): void}} hooks ends all processes @param {number} patience for each wait */
   constructor(hooks, patience = LONG_PATIENCE) {
     this.hooks = hooks;
     this.patience = patience;
-    this.network = new Network(hooks, () => this.reserve());
+    this.reserve = addressReserver(hooks);
+    this.network = new Network(hooks);
     hooks.after(() => {
       for (const service of this.services) service.end();
       rmSync(this.directory, { recursive: true, force: true, maxRetries: 5 });
     });
-  }
-
-  /** Resolves to a free address. */
-  async reserve() {
-    const reservePort = await (this.#reserver ??= portReserver(this.hooks));
-    return `127.0.0.1:${await reservePort()}`;
   }
 
   /** Returns the path of the new file. */
@@ -170,9 +162,7 @@ export class Deployment {
   async addWorker(program, { nodes = this.nodes, env, packages = path("") } = {}) {
     const address = await this.reserve();
     const [command, ...args] =
-      typeof program === "string"
-        ? [program.endsWith(".py") ? PYTHON : process.execPath, program]
-        : program(portOf(address));
+      typeof program === "string" ? [interpreterOf(program), program] : program(portOf(address));
     const link = nodes.length > 0 && {
       NODE_OPTIONS: `--require ${JSON.stringify(join(packages, "node/register.js"))}`,
       PYTHONPATH: join(packages, "python"),

@@ -1,14 +1,12 @@
 // One address for the clients of several nodes, which a test can take offline.
 
-import { once } from "node:events";
-import { createConnection, createServer } from "node:net";
-import { Transform, pipeline } from "node:stream";
+import { Transform } from "node:stream";
+import { startProxy } from "./proxy.mjs";
 
 /** @typedef {{addresses: {listen: string}}} Node */
 
 /** @param {import("node:test").TestContext} t @param {Node | undefined} node gets the first connections */
 export async function startNetwork(t, node) {
-  const clients = new Set();
   /** @type {string | undefined} */
   let textToLose;
   /** @type {import("node:stream").TransformOptions["transform"]} */
@@ -17,17 +15,10 @@ export async function startNetwork(t, node) {
     textToLose = undefined;
     pass(new Error("lost"));
   };
-  const server = createServer({ noDelay: true }, (client) => {
-    if (!node) return client.destroy();
-    const [host, port] = node.addresses.listen.split(":");
-    clients.add(client);
-    const upstream = createConnection({ host, port: Number(port), noDelay: true });
-    pipeline(client, upstream, new Transform({ transform }), client, () => clients.delete(client));
-  }).listen(0, "127.0.0.1");
-  t.after(() => server.close());
-  await once(server, "listening");
+  const filters = () => [new Transform({ transform })];
+  const proxy = await startProxy(t, () => node?.addresses.listen, filters);
   return {
-    url: `http://127.0.0.1:${server.address().port}`,
+    url: `http://${proxy.address}`,
     /** @param {Node} next gets the next connections */
     leadTo: (next) => (node = next),
     /** @param {string} text The next bytes from a node that contain this text are lost, with their connection. */
@@ -36,7 +27,7 @@ export async function startNetwork(t, node) {
     /** Breaks all connections, and refuses new ones. */
     cut() {
       node = undefined;
-      for (const client of clients) client.destroy();
+      proxy.cut();
     },
   };
 }

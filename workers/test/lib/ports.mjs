@@ -33,3 +33,17 @@ export async function reservedPort(t) {
   const reserve = await portReserver(t);
   return reserve();
 }
+
+/**
+ * Returns a function that reserves an address until the end of the test `t`. Its calls resolve in their order.
+ * @param {Hooks} t
+ * @returns {() => Promise<string>}
+ */
+export function addressReserver(t) {
+  /** @type {Promise<unknown>} */
+  let lastPort = Promise.resolve();
+  return async () => {
+    lastPort = lastPort.then(() => reservedPort(t));
+    return `127.0.0.1:${await lastPort}`;
+  };
+}

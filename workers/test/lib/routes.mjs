@@ -5,6 +5,7 @@ import { once } from "node:events";
 import { connect, createServer } from "node:net";
 import { setPriority } from "node:os";
 import { Worker, isMainThread, parentPort } from "node:worker_threads";
+import { addressReserver } from "./ports.mjs";
 
 /** @typedef {"dropped" | "refused" | "narrow"} Rule */
 /** @typedef {(route: {from: any, to: any}) => unknown} Selector */
@@ -25,9 +26,9 @@ export class Network {
   #thread;
   #reserve;
 
-  /** @param {{after(end: () => unknown): void}} hooks @param {() => Promise<string>} reserve gives a free address */
-  constructor(hooks, reserve) {
-    this.#reserve = reserve;
+  /** @param {{after(end: () => unknown): void}} hooks */
+  constructor(hooks) {
+    this.#reserve = addressReserver(hooks);
     hooks.after(() => this.#thread?.terminate());
   }
 
