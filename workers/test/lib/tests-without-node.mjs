@@ -1,10 +1,13 @@
-// Prints the test files of the current folder that start no node. `npm test` of the packages runs them.
+// Prints the test files below the current folder that start no node. `npm test` of the packages runs them.
 
 import { readFileSync, readdirSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 
 /** Everything else of cluster.mjs starts or names a process. */
 const HARMLESS = ["path", "until", "within"];
+
+/** These folders are suites of their own. */
+const OTHER_SUITES = ["differential", "monitoring"];
 
 /**
  * Whether the file, or one that it imports, uses the processes of cluster.mjs.
@@ -23,6 +26,7 @@ function needsNode(file, seen = new Set()) {
   });
 }
 
-for (const file of readdirSync(".").sort()) {
-  if (file.endsWith(".test.mjs") && !needsNode(resolve(file))) console.log(file);
+for (const file of readdirSync(".", { recursive: true }).sort()) {
+  if (!file.endsWith(".test.mjs") || OTHER_SUITES.includes(dirname(file))) continue;
+  if (!needsNode(resolve(file))) console.log(file);
 }
