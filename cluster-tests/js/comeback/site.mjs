@@ -131,7 +131,7 @@ export class Site extends Deployment {
       ...(setup.checkedRequests && { REQUEST_VALUES: "1" }),
       ...(setup.presence && !setup.tokens && { FLOTILLA_SESSION_KEYS: "user" }),
     };
-    // The chat loads nothing at its start. workers/test/takeovers.test.mjs has rounds with restarts.
+    // The chat loads nothing at its start. workers/test/placement/takeovers.test.mjs has rounds with restarts.
     const standby = setup.placement === "single" && { FLOTILLA_TAKEOVER: "immediate", FLOTILLA_STANDBY_EMITS: "local" };
     const env = { NAMESPACE: setup.namespace, ...standby, ...(setup.production ? workerEnvironment() : drawn) };
     for (let at = 0; at < setup.workers; at += 1) {

@@ -1,0 +1,236 @@
+// The emitter: against three nodes, and against a stand-in that gives each kind of answer.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer, request } from "node:http";
+import { after, before, test } from "node:test";
+import { Emitter } from "@flotilla/socket.io/emitter";
+import { next } from "../lib/clients.mjs";
+import { Cluster, Process, path, until, within } from "../lib/cluster.mjs";
+import { connected, serve } from "../lib/servers.mjs";
+
+const cluster = new Cluster();
+const { key, nodes } = cluster;
+let urls;
+before(async () => {
+  await cluster.start(3, {
+    "push.address": "127.0.0.1:0",
+    "push.keys": `[{ key = "${key}" }]`,
+    "namespaces./fast.delivery": "direct",
+  });
+  urls = nodes.map(({ addresses }) => `http://${addresses.push}`);
+});
+after(() => cluster.stop());
+
+/** Connects one client for each session. `seen` has the first argument of each event "news". */
+async function listeners(t, sessions, namespace = "/") {
+  const io = await serve(t, cluster, { flotilla: { handover: "reconnect" } });
+  const start = async (session, i) => {
+    const [client, socket] = await connected(t, io.of(namespace), nodes[i].url + namespace);
+    const seen = [];
+    client.on("news", (value) => seen.push(value));
+    socket.setSession(session);
+    await Promise.all([next(client, "ready"), socket.emit("ready")]);
+    return { client, socket, seen };
+  };
+  return Promise.all(sessions.map(start));
+}
+
+async function listen(t, handler) {
+  const server = createServer(handler).listen(0, "127.0.0.1");
+  t.after(() => server.close().closeAllConnections());
+  await once(server, "listening");
+  return `http://127.0.0.1:${server.address().port}`;
+}
+
+/** Answers with `[status, code]` of `answers` in turn, and then with 200. A status of 0 drops the connection. */
+async function standIn(t, answers) {
+  const calls = [];
+  const url = await listen(t, async (incoming, response) => {
+    const body = JSON.parse(Buffer.concat(await incoming.toArray()));
+    calls.push({ name: incoming.url.slice("/v1/".length), key: incoming.headers["idempotency-key"], body });
+    const [status, code] = answers.shift() ?? [200];
+    if (status === 0) return response.destroy();
+    const error = { code, message: "as planned", happened: status === 504 ? "unknown" : "no" };
+    response.writeHead(status).end(JSON.stringify(code ? { error } : {}));
+  });
+  return { url, calls };
+}
+
+test("a hint of the node becomes one warning, also from a batch", async (t) => {
+  const [{ seen }] = await listeners(t, [{ floor: 1 }]);
+  const warnings = [];
+  const record = ({ message }) => message.includes('"floor"') && warnings.push(message);
+  process.on("warning", record);
+  t.after(() => process.off("warning", record));
+  const emitter = new Emitter({ url: urls, key });
+  await until("a hint", async () => {
+    await Promise.all(["1", "2"].map((floor) => emitter.session({ floor }).emit("news", "nobody")));
+    return warnings.length > 0;
+  });
+  await emitter.session({ floor: "3" }).emit("news", "nobody");
+  await emitter.emit("news", "end");
+  await until("the last emit", () => seen.includes("end"));
+  assert.equal(warnings.length, 1);
+  assert.match(warnings[0], /Emitter: .*"1" does not match 1/);
+});
+
+const numbers = (count) => Array.from({ length: count }, (_, i) => i + 1);
+
+test("emits, joins, leaves and disconnects keep their order, with rooms, filters and binary data", async (t) => {
+  const [ann, bea] = await listeners(t, [{ team: 7 }, { team: 8 }]);
+  const emitter = new Emitter({ url: urls, key });
+  const file = { bytes: Buffer.from([0, 255]) };
+  emitter.session({ team: 7 }).socketsJoin(["deck", 7]);
+  emitter.to("deck").compress(false).emit("news", file);
+  emitter.except(7).emit("news", Buffer.from("others"));
+  emitter.in("deck").socketsLeave("deck");
+  emitter.to("deck").emit("news", "nobody");
+  emitter.to([]).emit("news", "nobody");
+  emitter.session({ team: "7" }).emit("news", "nobody");
+  for (const number of numbers(1500)) emitter.of("/").emit("news", number);
+  await emitter.flush();
+  await until("all emits", () => [ann, bea].every(({ seen }) => seen.at(-1) === 1500));
+  assert.deepEqual(
+    [ann.seen, bea.seen],
+    [
+      [file, ...numbers(1500)],
+      [Buffer.from("others"), ...numbers(1500)],
+    ],
+  );
+  await Promise.all([next(bea.client, "news"), emitter.volatile.to(bea.socket.id).emit("news")]);
+  await Promise.all([next(ann.client, "disconnect"), emitter.session({ team: 7 }).disconnectSockets()]);
+  assert.ok(bea.client.connected);
+});
+
+test("an emit may be as large as that of a worker, and reaches a client once through many rooms", async (t) => {
+  const [ann, bea] = await listeners(t, [{ shift: 1 }, { shift: 2 }]);
+  const emitter = new Emitter({ url: urls, key, timeout: 120_000 });
+  const [text, picture] = ["я".repeat(400_000), Buffer.alloc(15 * 2 ** 20, 7)];
+  await emitter.session({ shift: 1 }).socketsJoin(numbers(1500));
+  await emitter.to(numbers(20_000)).emit("news", text);
+  await emitter.except(numbers(1500)).emit("news", picture);
+  await assert.rejects(emitter.emit("news", Buffer.alloc(17 * 2 ** 20)), { code: "TooLarge", happened: "no" });
+  await emitter.emit("news", "end");
+  await until("the last emit", () => [ann, bea].every(({ seen }) => seen.at(-1) === "end"));
+  assert.deepEqual([ann.seen.length, bea.seen.length], [2, 2]);
+  assert.ok(ann.seen[0] === text && picture.equals(bea.seen[0]));
+});
+
+test("a bad call fails alone, and emits of a direct namespace arrive", async (t) => {
+  const [{ seen }] = await listeners(t, [{}], "/fast");
+  const emitter = new Emitter({ url: urls[0], key }).of("fast");
+  const outcomes = await Promise.allSettled([
+    emitter.emit("news", 1),
+    emitter.to("x".repeat(5000)).socketsJoin("deck"),
+    emitter.emit("news", 2),
+  ]);
+  assert.deepEqual(
+    outcomes.map(({ reason }) => reason?.code),
+    [undefined, "BadRequest", undefined],
+  );
+  await until("both emits", () => seen.length === 2);
+  assert.deepEqual(seen, [1, 2]);
+});
+
+test("a call whose answer is lost is repeated at another node, and arrives once", async (t) => {
+  const [{ seen }] = await listeners(t, [{}]);
+  let losses = 3;
+  const lossy = (target) =>
+    listen(t, (incoming, response) => {
+      const { method, headers, url } = incoming;
+      const onAnswer = (answer) =>
+        losses-- > 0 ? (answer.resume(), response.destroy()) : answer.pipe(response.writeHead(answer.statusCode));
+      incoming.pipe(request(target + url, { method, headers, agent: false }, onAnswer));
+    });
+  const emitter = new Emitter({ url: await Promise.all(urls.map(lossy)), key });
+  await Promise.all([emitter.emit("news", 1), emitter.emit("news", 2)]);
+  await emitter.emit("news", 3);
+  await until("the last emit", () => seen.includes(3));
+  assert.deepEqual(seen, [1, 2, 3]);
+});
+
+test("a job that awaits nothing loses nothing, and its failures show in its output and exit code", async (t) => {
+  const [{ seen }] = await listeners(t, [{}]);
+  const run = async (env) => {
+    const job = cluster.spawn(path("test/apps/job.mjs"), [], {
+      FLOTILLA_PUSH_URL: urls.join(),
+      FLOTILLA_PUSH_KEY: key,
+      ...env,
+    });
+    return `${await within("the end of the job", job.ended, () => job.output)}: ${job.output}`;
+  };
+  assert.equal(await run(), "0: ");
+  await until("three emits", () => seen.length === 3);
+  assert.match(
+    await run({ FLOTILLA_PUSH_KEY: "not-the-key-of-this-cluster" }),
+    /^1: .*3 calls.*BadKey.*FLOTILLA_PUSH_KEY/,
+  );
+  assert.match(await run({ FLOTILLA_PUSH_URL: nodes[0].url }), /^1: .*FLOTILLA_PUSH_URL.*push\.address/);
+  assert.match(await run({ EXIT: "1" }), /^1: .*Await emitter\.flush\(\)/);
+});
+
+test("a batch keeps its key through 429, 503, 504 and a lost connection", async (t) => {
+  const { url, calls } = await standIn(t, [[429, "Overloaded"], [503, "NoQuorum"], [504, "Timeout"], [0]]);
+  const emitter = new Emitter({ url: [url, url, url, url, url], key });
+  await Promise.all([emitter.emit("a"), emitter.emit("b")]);
+  await emitter.emit("c");
+  assert.deepEqual(
+    calls.map(({ name }) => name),
+    [...Array(5).fill("batch"), "emit"],
+  );
+  assert.deepEqual(
+    calls.map((call) => call.key === calls[0].key),
+    [...Array(5).fill(true), false],
+  );
+});
+
+test("volatile emits share a batch without a key, and go singly to a node that refuses it", async (t) => {
+  const { url, calls } = await standIn(t, [[202], [200], [400, "NotReplicated"]]);
+  const emitter = new Emitter({ url, key });
+  await Promise.all([..."abCde"].map((name) => (name === "C" ? emitter : emitter.volatile).emit(name)));
+  assert.deepEqual(
+    calls.map(({ key, body }) => [Boolean(key), body.event ?? body.calls.map(({ emit }) => emit.event).join("")]),
+    [
+      [false, "ab"],
+      [true, "C"],
+      [false, "de"],
+      [false, "d"],
+      [false, "e"],
+    ],
+  );
+});
+
+test("after its timeout, a call says whether it may have happened", async (t) => {
+  const { url } = await standIn(t, [[503, "NoQuorum"], [0]]);
+  const emitter = new Emitter({ url, key, timeout: 0 });
+  await assert.rejects(emitter.emit("a"), { code: "NoQuorum", happened: "no" });
+  await assert.rejects(emitter.emit("a"), { code: "Unreachable", happened: "unknown" });
+});
+
+test("a Redis emitter with a second key throws, because it would reach the clients of the first", async () => {
+  const code = `const { Emitter } = require("@flotilla/socket.io/emitter");
+    for (const key of ["shop", "shop", "blog"]) console.log(new Emitter({ publish() {} }, { key }).of("/a") && key);`;
+  const env = { FLOTILLA_PUSH_URL: urls[0], FLOTILLA_PUSH_KEY: key };
+  const job = new Process(process.execPath, ["-e", code], env, { cwd: path("") });
+  assert.equal(await within("the end of the job", job.ended), 1);
+  assert.equal(job.output.match(/option key has no effect/g).length, 1);
+  assert.match(job.output, /Two Redis emitters have the keys "shop" and "blog"/);
+});
+
+test("bad options and arguments throw at once", () => {
+  const url = "http://127.0.0.1:7001";
+  for (const [options, message] of [
+    [{ url: "", key }, /FLOTILLA_PUSH_URL/],
+    [{ url: "ws://127.0.0.1:7001", key }, /FLOTILLA_PUSH_URL/],
+    [{ url, key: "" }, /FLOTILLA_PUSH_KEY/],
+    [{ url, key, timeout: "5s" }, /FLOTILLA_PUSH_TIMEOUT/],
+    [{ url, key, retries: 3 }, /retries is no option/],
+    [url, /options such as/],
+  ])
+    assert.throws(() => new Emitter(options), message);
+  const emitter = new Emitter({ url, key });
+  assert.throws(() => emitter.emit("connect"), /reserved/);
+  assert.throws(() => emitter.emit("news", () => {}), /no acks/);
+  assert.throws(() => emitter.session({}), /at least one key/);
+});

@@ -1,0 +1,171 @@
+// Each public member and option of an object that a worker replaces works, or the manual names it as a difference.
+// official-surface.test.mjs does the same for the server's options, the engine and its connection.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { readFileSync } from "node:fs";
+import { createServer } from "node:http";
+import { test } from "node:test";
+import { Emitter } from "@flotilla/socket.io/emitter";
+import { createAdapter, createShardedAdapter } from "@socket.io/redis-adapter";
+import { Emitter as RedisEmitter } from "@socket.io/redis-emitter";
+import { createAdapter as createStreamsAdapter } from "@socket.io/redis-streams-adapter";
+import Redis from "ioredis";
+import { Server as OfficialServer } from "socket.io";
+import { ask, connect, next } from "../lib/clients.mjs";
+import { path, startCluster, untilWorkers } from "../lib/cluster.mjs";
+import { declared } from "../lib/declared.mjs";
+import { printedWarnings } from "../lib/printed-warnings.mjs";
+import { startRedis } from "../lib/redis.mjs";
+import { scriptedServer } from "../lib/scripted-server.mjs";
+import { pair, serve } from "../lib/servers.mjs";
+
+/** Requires that the page has a line with `topic`, and that this line names each of `names`. */
+function assertListed(page, topic, names) {
+  const line = readFileSync(path(`../docs/${page}.md`), "utf8")
+    .split("\n")
+    .find((text) => text.includes(topic));
+  assert.ok(line, topic);
+  assert.deepEqual(
+    names.filter((name) => !line.includes(`\`${name}\``)),
+    [],
+  );
+}
+
+function membersOf(object) {
+  if (!object) return [];
+  const own = Object.getOwnPropertyNames(object).filter((name) => !name.startsWith("_"));
+  return [...own, ...membersOf(Object.getPrototypeOf(object))];
+}
+
+const missing = (names, replacement) => names.filter((name) => !(name in replacement));
+
+function setVariable(t, name, value) {
+  process.env[name] = value;
+  t.after(() => delete process.env[name]);
+}
+
+test("an ignored adapter lacks only the listed members, and a read warns once", async (t) => {
+  const warnings = printedWarnings(t);
+  const { io } = await scriptedServer(t, {}, { adapter: createAdapter({}, {}) });
+  const { adapter } = io.of("/");
+  const lacking = missing(declared("@socket.io/redis-adapter/dist/index", "RedisAdapter"), adapter);
+  assertListed("socketio", "Its members `pubClient`", lacking);
+  assert.deepEqual(warnings, []);
+  for (const name of lacking) assert.equal(adapter[name], undefined);
+  assert.equal(warnings.length, 1);
+  assert.match(warnings[0], /adapter\.pubClient .*FLOTILLA_ADAPTER=keep/);
+  const others = [
+    ...declared("@socket.io/redis-adapter/dist/sharded-adapter", "ShardedRedisAdapter"),
+    ...declared("@socket.io/redis-streams-adapter/dist/adapter", "RedisStreamsAdapter"),
+  ];
+  assertListed("socketio", "Its members `pubClient`", missing(others, adapter));
+  assertListed("socketio", "ignores an adapter and its options", ["key"]);
+});
+
+test("a kept adapter has all its members", async (t) => {
+  const { url } = await startRedis(t);
+  setVariable(t, "FLOTILLA_ADAPTER", "keep");
+  for (const create of [createAdapter, createShardedAdapter, (client) => createStreamsAdapter(client)]) {
+    const clients = [new Redis(url), new Redis(url)];
+    let kept;
+    function keep(namespace) {
+      return (kept = create(...clients)(namespace));
+    }
+    const { io } = await scriptedServer(t, {}, { adapter: keep, flotilla: { handover: "reconnect" } });
+    const { adapter } = io.of("/");
+    await io.close();
+    // The test's end closes the server again, when the clients of Redis are gone.
+    kept.close = () => {};
+    await Promise.all(clients.map((client) => client.quit()));
+    assert.deepEqual(missing(membersOf(kept), adapter), []);
+    assert.deepEqual([adapter.pubClient === kept.pubClient, adapter.uid], [true, kept.uid]);
+  }
+});
+
+test("the emitter has all members, and each option of the Redis emitter warns once", (t) => {
+  const warnings = printedWarnings(t);
+  setVariable(t, "FLOTILLA_PUSH_URL", "http://127.0.0.1:1");
+  const client = { publish() {} };
+  const types = "@socket.io/redis-emitter/dist/index";
+  const emitter = new Emitter(client, { key: "socket.io" }).of("/shop");
+  assert.deepEqual(missing([...declared(types, "Emitter"), ...membersOf(RedisEmitter.prototype)], emitter), []);
+  assert.deepEqual(missing(declared(types, "BroadcastOperator"), emitter.to("deck")), []);
+  assert.deepEqual([emitter.redisClient, warnings], [client, []]);
+  // A second key throws in this process. emitter.test.mjs has its warning.
+  const options = declared(types, "EmitterOptions").filter((name) => name !== "key");
+  for (const name of [...options, ...options]) new Emitter(client, { [name]: "other" });
+  assert.deepEqual(
+    warnings.map((line) => /option (\w+)/.exec(line)[1]),
+    options,
+  );
+  assertListed("node", "Unlike with the Redis emitter", options);
+});
+
+test("the request and the transport lack only the listed members", async (t) => {
+  const http = createServer().listen(0, "127.0.0.1");
+  const official = new OfficialServer(http);
+  t.after(() => official.close());
+  await once(http, "listening");
+  const cluster = await startCluster(t, 1);
+  const io = await serve(t, cluster);
+  for (const transports of [["polling"], ["websocket"]]) {
+    const [, reference] = await pair(t, official, `http://127.0.0.1:${http.address().port}`, { transports });
+    const [client, { request, conn }] = await pair(t, io, cluster.nodes[0].url, { transports });
+    assertListed("socketio", "`socket.request` lacks", missing(membersOf(reference.request), request));
+    assertListed(
+      "socketio",
+      "transport` lacks",
+      missing(declared("engine.io/build/transport", "Transport"), conn.transport),
+    );
+    for (const name of ["name", "protocol", "readyState"])
+      assert.equal(conn.transport[name], reference.conn.transport[name]);
+    await Promise.all([next(client, "disconnect"), new Promise((resolve) => conn.transport.close(resolve))]);
+    for (const name of ["sid", "protocol", "readyState"]) {
+      conn.transport[name] = "assigned";
+      assert.equal(conn.transport[name], "assigned");
+    }
+  }
+});
+
+test("Python's managers", async (t) => {
+  const { url: REDIS } = await startRedis(t);
+  const cluster = await startCluster(t, 1);
+  for (const [MODE, SETUP, FLOTILLA_ADAPTER] of [
+    ["asgi", "late", ""],
+    ["asgi", "late", "keep"],
+    ["asgi", "subclass", ""],
+    ["threading", "constructor", ""],
+    ["threading", "late", "keep"],
+  ])
+    await t.test(`work with ${MODE}, ${SETUP}, ${FLOTILLA_ADAPTER || "ignored"}`, async (t) => {
+      await untilWorkers(cluster.nodes, 0);
+      const worker = cluster.spawn(path("test/python/managers.py"), cluster.nodes, {
+        MODE,
+        SETUP,
+        FLOTILLA_ADAPTER,
+        REDIS,
+      });
+      t.after(() => worker.stop("SIGKILL"));
+      await worker.until("a link", async () => (await cluster.nodes[0].metric("flotilla_workers")) === 1);
+      const client = await connect(t, cluster.nodes[0].url);
+      const evaluate = (code) => ask(client, "evaluate", code).catch(() => assert.fail(`${code}\n${worker.output}`));
+      const lacking = await evaluate("missing_members()");
+      if (FLOTILLA_ADAPTER) assert.deepEqual(lacking, []);
+      else assertListed("socketio", "An ignored manager", lacking);
+
+      for (const manager of ["manager", "sio.manager"]) {
+        const members = () => evaluate(`[each for each, _ in ${manager}.get_participants("/", "deck")]`);
+        await evaluate(`${manager}.enter_room(sid, "/", "deck")`);
+        assert.deepEqual(await members(), [client.id]);
+        const facts = `["deck" in ${manager}.rooms["/"], ${manager}.is_connected(sid, "/"), ${manager}.channel, ${manager}.server is sio]`;
+        assert.deepEqual(await evaluate(facts), [true, true, "shop", true]);
+        await Promise.all([next(client, "news"), evaluate(`${manager}.emit("news", 1, room="deck")`)]);
+        await evaluate(`${manager}.leave_room(sid, "/", "deck")`);
+        assert.deepEqual(await members(), []);
+      }
+      if (SETUP === "subclass") assert.equal(await evaluate("sio.manager.ping()"), true);
+      if (FLOTILLA_ADAPTER) assert.equal((await evaluate(`sio.manager.redis.pubsub_numsub("shop")`))[0][1], 1);
+      await Promise.all([next(client, "disconnect"), client.emit("evaluate", 'manager.disconnect(sid, "/")')]);
+    });
+});

@@ -1,0 +1,317 @@
+// Handlers see what `allowRequest` has put on the request, because the worker that ran it gets the connection.
+// Any other worker runs the check again. If that refuses, the client repeats its handshake.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { WebSocket } from "ws";
+import { KeptRequests } from "../../node/lib/kept-requests.js";
+import { ask, connect, next, open } from "../lib/clients.mjs";
+import { PASSES_HANDSHAKES, startCluster, until, untilWorkers } from "../lib/cluster.mjs";
+import { untilConnected } from "../lib/connect.mjs";
+import { printedWarnings } from "../lib/printed-warnings.mjs";
+import { rawClient } from "../lib/raw-client.mjs";
+import { rawWorker } from "../lib/raw-worker.mjs";
+import { connectFrame, scriptedServer, sync } from "../lib/scripted-server.mjs";
+import { serve } from "../lib/servers.mjs";
+import { slowClient } from "../lib/slow-client.mjs";
+
+const REQUEST = { url: "/?user=ann", headers: {}, address: "127.0.0.1" };
+const RECONNECTING = { reconnection: true, reconnectionDelay: 10, reconnectionDelayMax: 50 };
+
+/** `beforeVerdict` can delay the check. */
+async function serveLogins(t, cluster, node, beforeVerdict, flotilla) {
+  async function allowRequest(request, decide) {
+    await beforeVerdict?.();
+    request.user = { name: () => request._query.user };
+    decide(null, true);
+  }
+  const io = await serve(t, cluster, { node, allowRequest, flotilla });
+  io.on("connection", (socket) => socket.on("who", (ack) => ack(socket.request.user?.name())));
+  return io;
+}
+
+/** Resolves to the socket of a handshake whose request the worker keeps. */
+async function keptSocket({ io, link }) {
+  link.send(["request", 1, { ...REQUEST, id: "r1" }]);
+  assert.deepEqual(await link.take("verdict"), ["verdict", 1, { keeps_request: true }]);
+  const frame = connectFrame(1);
+  frame[7].request_id = "r1";
+  link.send(frame);
+  return next(io, "connection");
+}
+
+test("a burst of slow checks spreads over the workers, and each check runs once", async (t) => {
+  const cluster = await startCluster(t, 3);
+  const users = Array.from({ length: 30 }, (_, index) => `user${index}`);
+  let checks = 0;
+  const allChecks = () => {
+    checks += 1;
+    return until("all checks", () => checks >= users.length);
+  };
+  const [first, ...others] = cluster.nodes;
+  const workers = await Promise.all(others.map((node) => serveLogins(t, cluster, node, allChecks)));
+  await untilWorkers(cluster.nodes, 2);
+  const names = users.map(async (user, index) => {
+    const transports = [index % 2 ? "polling" : "websocket"];
+    return ask(await connect(t, first.url, { query: { user }, transports }), "who");
+  });
+  assert.deepEqual(await Promise.all(names), users);
+  assert.deepEqual([checks, ...workers.map((io) => io.engine.clientsCount)], [30, 15, 15]);
+});
+
+test("a worker whose middleware refuses everybody gets few clients, and the others keep their values", async (t) => {
+  const cluster = await startCluster(t, 1);
+  await serveLogins(t, cluster);
+  (await serveLogins(t, cluster)).use((_socket, proceed) => proceed(new Error("no database")));
+  const names = [];
+  for (let count = 0; count < 20; count += 1) {
+    const client = await connect(t, cluster.nodes[0].url, { query: { user: "ann" } }).catch(() => undefined);
+    if (client) names.push(await ask(client, "who"));
+  }
+  assert.ok(names.length >= 14, `${names.length} clients were served`);
+  assert.deepEqual(new Set(names), new Set(["ann"]));
+});
+
+for (const transport of ["websocket", "polling"]) {
+  test(`the next worker runs the check again if the checking worker has left, by ${transport}`, async (t) => {
+    const cluster = await startCluster(t, 1);
+    const first = await serveLogins(t, cluster);
+    const { client, proceed } = await slowClient(t, cluster.nodes[0].url, {
+      query: { user: "ann" },
+      transports: [transport],
+    });
+    let checks = 0;
+    const second = await serveLogins(t, cluster, undefined, () => (checks += 1));
+    const users = [];
+    second.use((socket, admit) => admit(void users.push(socket.request.user?.name())));
+    await first.close();
+    proceed();
+    assert.equal(await ask(await untilConnected(client), "who"), "ann");
+    assert.deepEqual([users, checks], [["ann"], 1]);
+  });
+}
+
+test("with placement by key, and after a seamless handover, the serving worker has the values", async (t) => {
+  const cluster = await startCluster(t, 1, { "gateway.placement": "query:doc" });
+  const serveAs = (name) => serveLogins(t, cluster, undefined, undefined, { name, handover: "seamless" });
+  const workers = await Promise.all(["one", "two"].map(serveAs));
+  const users = ["ann", "bob", "eve", "joe"];
+  const clients = await Promise.all(users.map((user) => connect(t, cluster.nodes[0].url, { query: { user, doc: 7 } })));
+  const names = () => Promise.all(clients.map((client) => ask(client, "who")));
+  assert.deepEqual(await names(), users);
+  await workers.find((io) => io.engine.clientsCount > 0).close();
+  assert.deepEqual(await names(), users);
+});
+
+test("another worker serves the connection if the check has set no values", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const allowRequest = t.mock.fn((_request, decide) => decide(null, true));
+  const first = await serve(t, cluster, { allowRequest });
+  const client = await rawClient(t, cluster.nodes[0].url);
+  await serve(t, cluster, { allowRequest });
+  await first.close();
+  client.send("connect", "/", {});
+  await client.first("connect", "/");
+  assert.equal(allowRequest.mock.callCount(), 1);
+});
+
+test("a connection closes before any middleware if the second check refuses", async (t) => {
+  const warnings = printedWarnings(t);
+  for (const [expected, handover, socket, placement, details] of [
+    ["close", "seamless", { stage: 0 }],
+    ["close", "seamless", { stage: 2, check: "optional" }],
+    ["close", "seamless", { stage: 1 }],
+    ["close", "seamless", { stage: 2 }, "query"],
+    ["close", "reconnect", { stage: 1 }],
+    ["close", "reconnect", { stage: 0 }, "single"],
+    // The first check has set no values.
+    ["accept", "reconnect", { stage: 0 }, null, { request_id: undefined }],
+    ["close", "reconnect", { stage: 0 }, "query"],
+  ]) {
+    assert.deepEqual(warnings, []);
+    const allowRequest = (_request, decide) => decide("the ticket is used up", false);
+    const { io, link } = await scriptedServer(t, { placement }, { allowRequest, flotilla: { handover } });
+    const middleware = t.mock.fn((_request, _response, proceed) => proceed());
+    io.engine.use(middleware);
+    const frame = connectFrame(1, socket);
+    Object.assign(frame[7], { request_id: "r1" }, details);
+    link.send(frame);
+    const [kind] = await until("a verdict", () => link.frames.find(([kind]) => ["accept", "close"].includes(kind)));
+    const message = JSON.stringify([handover, socket, placement, details]);
+    assert.deepEqual([kind, middleware.mock.callCount()], [expected, expected === "close" ? 0 : 1], message);
+    link.send(["closed", 1, "transport close"]);
+    await io.close();
+  }
+  assert.match(String(warnings), /allowRequest has refused .* second run/);
+});
+
+test("all namespaces of a connection share one check, which the engine's middleware does not see", async (t) => {
+  let checks = 0;
+  const allowRequest = (request, decide) => decide(null, Boolean((request.check = ++checks)));
+  const server = await scriptedServer(t, {}, { allowRequest });
+  const { io, link } = server;
+  const send = (s, options) => {
+    const frame = connectFrame(s, options);
+    frame[7].request_id = `r${options.c}`;
+    link.send(frame);
+  };
+  const seenByEngine = [];
+  io.engine.use((request, _response, proceed) => proceed(void seenByEngine.push(request.check)));
+  const seen = [];
+  io.of("/later").use((socket, admit) => admit(void seen.push(socket.request.check)));
+  await keptSocket(server);
+  link.send(["disconnected", 1, "client namespace disconnect"]);
+  send(2, { c: 1, stage: 0, namespace: "/later" });
+  send(3, { c: 3, stage: 2 });
+  send(4, { c: 3, stage: 0, namespace: "/later" });
+  await until("both sockets", () => seen.length === 2);
+  assert.deepEqual(seen, [1, 2]);
+  assert.deepEqual(seenByEngine, [undefined, undefined]);
+  assert.ok(!(await sync(link)).some(([kind]) => kind === "close"));
+});
+
+test("a full worker keeps the connection whose handshake it has checked", async (t) => {
+  const cluster = await startCluster(t, 1, { "gateway.max_pending_frames": 1 });
+  const [node] = cluster.nodes;
+  const keeper = await rawWorker(t, cluster, node, { allow_request: true });
+  keeper.stallsAt = ([kind]) => kind === "request";
+  const opening = rawClient(t, node.url);
+  keeper.send(["verdict", (await keeper.take("request"))[1], { keeps_request: true }]);
+  const client = await opening;
+  // The keeper has sent no `done`, so it is full.
+  const other = await serveLogins(t, cluster);
+  client.send("connect", "/", {});
+  await client.until("the socket", async () => client.isClosed || (await node.metric("flotilla_worker_sockets")) > 0);
+  assert.deepEqual([client.isClosed, other.engine.clientsCount], [false, 0]);
+  keeper.resume();
+  await client.first("connect", "/");
+});
+
+test("a socket that is closed before its connection handlers does not recover", async (t) => {
+  const cluster = await startCluster(t, 1, { "recovery.max_age": "1m" });
+  const [node] = cluster.nodes;
+  const keeper = await rawWorker(t, cluster, node, { allow_request: true });
+  keeper.stallsAt = ([kind]) => kind === "connected";
+  const client = open(t, node.url, { ...RECONNECTING, query: { user: "ann" } });
+  keeper.send(["verdict", (await keeper.take("request"))[1], { keeps_request: true }]);
+  await untilConnected(client);
+  let checks = 0;
+  const allowRequest = (request, decide) =>
+    decide(null, Object.assign(request, { user: "ann", run: ++checks }).run > 1);
+  const options = { allowRequest, connectionStateRecovery: { maxDisconnectionDuration: 60_000 } };
+  const io = await serve(t, cluster, { ...options, flotilla: { handover: "reconnect" } });
+  io.emit("with an offset");
+  await next(client, "with an offset");
+  const served = next(io, "connection");
+  keeper.ws.terminate();
+  const { recovered, request } = await served;
+  assert.deepEqual([recovered, request.user], [false, "ann"]);
+});
+
+test("a handshake from before the first worker is checked once for all its namespaces", async (t) => {
+  const cluster = await startCluster(t, 1, PASSES_HANDSHAKES);
+  const client = open(t, cluster.nodes[0].url, { query: { user: "ann" } });
+  await next(client.io, "open");
+  let checks = 0;
+  const io = await serveLogins(t, cluster, undefined, () => (checks += 1));
+  assert.equal(await ask(client, "who"), "ann");
+  const other = client.io.socket("/other");
+  t.after(() => other.close());
+  const socket = await next(io.of("/other"), "connection");
+  assert.deepEqual([socket.request.user.name(), checks], ["ann", 1]);
+});
+
+test("each kind of change keeps the request, and reads do not", async (t) => {
+  const checkWith = (change) =>
+    scriptedServer(
+      t,
+      {},
+      {
+        allowRequest(request, decide) {
+          change(request);
+          decide(null, true);
+        },
+      },
+    );
+  for (const change of [
+    (request) => (request[Symbol("user")] = 1),
+    (request) => Object.defineProperty(request, "user", { get: () => 1 }),
+    (request) => (request.headers["x-user"] = "ann"),
+    (request) => (request._query.user = "bob"),
+    (request) => (request.socket.user = "ann"),
+  ]) {
+    let checked;
+    const server = await checkWith((request) => change((checked = request)));
+    const { request } = await keptSocket(server);
+    assert.equal(request, checked);
+    request.socket.destroy();
+    await server.link.take("close");
+  }
+  const { link } = await checkWith((request) => [request.headers.cookie, request.socket.address()]);
+  link.send(["request", 1, { ...REQUEST, id: "r1" }]);
+  assert.deepEqual(await link.take("verdict"), ["verdict", 1, null]);
+});
+
+test("middleware of the engine does not see the check's values, and its own stay", async (t) => {
+  const allowRequest = (request, decide) => decide(null, Boolean(Object.assign(request, { user: "ann", session: 1 })));
+  const server = await scriptedServer(t, {}, { allowRequest });
+  server.io.engine.use((request, _response, proceed) => proceed(void (request.session ??= 2)));
+  const { request } = await keptSocket(server);
+  assert.deepEqual([request.user, request.session], ["ann", 2]);
+});
+
+for (const hasMiddleware of [false, true]) {
+  test(`a kept request has all values of a repeated parameter, middleware: ${hasMiddleware}`, async (t) => {
+    const cluster = await startCluster(t, 1);
+    const allowRequest = (request, decide) => decide(null, Boolean((request._query.edited = "z")));
+    const io = await serve(t, cluster, { allowRequest });
+    if (hasMiddleware) io.engine.use((_request, _response, proceed) => proceed());
+    const connection = next(io, "connection");
+    const url = `${cluster.nodes[0].url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket`;
+    const client = new WebSocket(`${url}&room=a&room=b&edited=x&edited=y`);
+    t.after(() => client.terminate());
+    client.once("message", () => client.send("40"));
+    const { room, edited } = (await connection).handshake.query;
+    assert.deepEqual([room, edited], [["a", "b"], "z"]);
+  });
+}
+
+test("kept requests are bounded in number and time", () => {
+  const requests = new KeptRequests();
+  for (let id = 0; id <= 10_000; id += 1) requests.keep(id, {});
+  assert.deepEqual(
+    [0, 1, 1].map((id) => Boolean(requests.take(id))),
+    [false, true, false],
+  );
+  requests.expire(performance.now() + 60_001);
+  assert.equal(requests.take(10_000), undefined);
+});
+
+test("a request outlasts a long socketio.connect_timeout", async (t) => {
+  const { io } = await scriptedServer(
+    t,
+    { settings: { "socketio.connect_timeout": 300_000 } },
+    { connectTimeout: 300_000 },
+  );
+  const { keptRequests } = io.engine;
+  keptRequests.keep("r1", {});
+  keptRequests.expire(performance.now() + 300_000);
+  assert.ok(keptRequests.take("r1"));
+});
+
+test("middleware sees the client's input, and handlers see the check's edits of it", async (t) => {
+  function allowRequest(request, decide) {
+    request.headers.user = request._query.user;
+    delete request._query.user;
+    decide(null, true);
+  }
+  const server = await scriptedServer(t, {}, { allowRequest });
+  const inputs = [];
+  server.io.engine.use(({ headers, _query }, _response, proceed) => {
+    inputs.push([headers.user, _query.user]);
+    proceed();
+  });
+  const { headers, _query } = (await keptSocket(server)).request;
+  assert.deepEqual(inputs, [[undefined, "ann"]]);
+  assert.deepEqual([headers.user, _query.user], ["ann", undefined]);
+});

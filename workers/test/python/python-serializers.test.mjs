@@ -1,0 +1,73 @@
+// The `json` module and the `serializer` of a Python application run, or its worker exits.
+
+import assert from "node:assert/strict";
+import { describe, test } from "node:test";
+import { ask, connect, open, next } from "../lib/clients.mjs";
+import { startCluster, within } from "../lib/cluster.mjs";
+import { launch } from "../lib/launch.mjs";
+import { connectFrame } from "../lib/scripted-server.mjs";
+import { scriptedNode } from "../lib/scripted.mjs";
+
+const program = (options) => `
+import datetime, json, types, socketio, uvicorn
+from socketio.msgpack_packet import MsgPackPacket
+USER = {"name": "ann", "hash": "secret"}
+def hide(value):
+    return {key: item for key, item in value.items() if key != "hash"}
+def dumps(value, **options):
+    return json.dumps(json.loads(json.dumps(value), object_hook=hide), **options)
+def loads(text):
+    return json.loads(text.replace("getUser", "get_user"))
+class Hiding(socketio.packet.Packet):
+    def __init__(self, packet_type=2, data=None, **options):
+        super().__init__(packet_type, json.loads(dumps(data)), **options)
+sio = socketio.AsyncServer(async_mode="asgi", ${options})
+@sio.event
+def connect(sid, environ, auth):
+    if auth:
+        raise socketio.exceptions.ConnectionRefusedError("banned", USER)
+sio.on("get_user", lambda sid: USER)
+sio.on("day", lambda sid: (datetime.date(2020, 1, 2), USER))
+uvicorn.run(socketio.ASGIApp(sio), port=0)`;
+
+const command = (options) => [
+  "python",
+  "-c",
+  `import flotilla_socketio; flotilla_socketio.install()${program(options)}`,
+];
+const HIDING = "json=types.SimpleNamespace(dumps=dumps, loads=loads)";
+
+describe("a Python server", { concurrency: 2 }, () => {
+  test("runs its json module for event names and refusals, as python-socketio does", async (t) => {
+    const control = launch(t, ["python", "-c", program(HIDING)]);
+    const cluster = await startCluster(t, 1);
+    await launch(t, command(HIDING), {}, cluster).says(/linked to the node/);
+    for (const url of [await control.url(), cluster.nodes[0].url]) {
+      const refusal = await next(open(t, url, { auth: { isBanned: true } }), "connect_error");
+      assert.deepEqual([refusal.message, refusal.data], ["banned", { name: "ann" }]);
+      assert.deepEqual(await ask(await connect(t, url), "getUser"), { name: "ann" });
+    }
+  });
+
+  test("runs dumps_default with msgpack, and not its json module", async (t) => {
+    const node = await scriptedNode(t);
+    const options = `serializer=MsgPackPacket.configure(dumps_default=str), ${HIDING}`;
+    launch(t, command(options), { FLOTILLA_URL: node.workersUrl });
+    const link = await node.link({}, connectFrame(1));
+    await link.take("accept");
+    link.send(["event", 1, ["day"], 0, 1]);
+    assert.deepEqual((await link.take("ack"))[2], ["2020-01-02", { name: "ann", hash: "secret" }]);
+  });
+
+  for (const [options, message] of [
+    ["serializer=Hiding", /serializer Hiding has its own __init__.*option json/],
+    ["serializer=MsgPackPacket.configure(ext_hook=print)", /has its own ext_hook/],
+    ["json=types.SimpleNamespace(dumps=lambda value, **_: repr(value), loads=loads)", /does not write JSON/],
+  ]) {
+    test(`exits with ${options}`, async (t) => {
+      const app = launch(t, command(options), { FLOTILLA_URL: (await scriptedNode(t)).workersUrl });
+      assert.equal(await within("the exit", app.ended, () => app.output), 3);
+      assert.match(app.output, message);
+    });
+  }
+});

@@ -1,0 +1,111 @@
+// A Node.js worker gets the options that change a result, or it does not start.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Server } from "@flotilla/socket.io";
+import { Process, path, until, within } from "../lib/cluster.mjs";
+import { scriptedNode } from "../lib/scripted.mjs";
+import { nextWarning } from "../lib/servers.mjs";
+
+const LARGE = { maxHttpBufferSize: 1e7, pingInterval: 1000 };
+const BLOCK = '[engine]\nmax_payload_bytes = 10000000\nping_interval = "1000ms"';
+const RECOVERY = { max_age: 120_000, skip_middlewares: false };
+
+/** Starts a server, and sends it the frame `settings`. `output()` has all that the worker has printed or warned. */
+async function offer(t, options, frame, prepare = () => {}) {
+  const node = await scriptedNode(t);
+  const lines = [];
+  t.mock.method(process.stderr, "write", (text) => lines.push(text));
+  t.mock.method(process, "emitWarning", (text) => lines.push(`FlotillaWarning: ${text}\n`));
+  const io = new Server({ ...options, flotilla: { url: node.workersUrl, drainTimeout: 0 } });
+  t.after(() => io.close());
+  prepare(io);
+  const started = io.start();
+  started.catch(() => {});
+  return { node, started, link: await node.offerSettings(frame), output: () => lines.join("") };
+}
+
+/** Resolves to the output of a worker that accepts the settings. */
+async function accepted(...args) {
+  const { link, started, output } = await offer(...args);
+  assert.deepEqual(await link.take("options"), ["options", ""]);
+  link.welcome();
+  await started;
+  return output();
+}
+
+for (const [option, value, line] of [
+  ["addTrailingSlash", false, "add_trailing_slash = false"],
+  ["allowEIO3", true, "allow_eio3 = true"],
+  ["allowUpgrades", false, "allow_upgrades = false"],
+  ["connectionStateRecovery", { skipMiddlewares: true }, "[recovery]"],
+  ["cors", { origin: "*" }, 'cors = { origin = "*" }'],
+  ["maxHttpBufferSize", 1e4, "max_payload_bytes = 10000"],
+  ["path", "/live/", 'path = "/live"'],
+  ["transports", ["websocket"], 'transports = ["websocket"]'],
+]) {
+  test(`a worker does not start without the setting for ${option}`, async (t) => {
+    const { link, started } = await offer(t, { [option]: value });
+    await assert.rejects(started, ({ message }) => message.includes(`: ${option}.`) && message.endsWith(`\n${line}\n`));
+    assert.deepEqual(link.frames, []);
+  });
+}
+
+test("the process exits with the whole block, although it listens for unhandled rejections", async (t) => {
+  const node = await scriptedNode(t);
+  const code = `process.on("unhandledRejection", () => {}); require("@flotilla/socket.io")(0, ${JSON.stringify(LARGE)})`;
+  const app = new Process(process.execPath, ["-e", code], { FLOTILLA_URL: node.workersUrl }, { cwd: path("") });
+  t.after(() => app.stop("SIGKILL"));
+  await node.offerSettings();
+  assert.equal(await within("the end", app.ended), 1);
+  assert.ok(app.output.includes(`\n\n${BLOCK}\n`), app.output);
+});
+
+test("a dynamic namespace needs the recovery of all namespaces", async (t) => {
+  const key = 'namespaces."/".recovery';
+  const frame = { settings: { [key]: RECOVERY, recovery_exceptions: ["/"] }, written: [key] };
+  const { started } = await offer(t, { connectionStateRecovery: {} }, frame, (io) => io.of(/^\/team-\d+$/));
+  await assert.rejects(started, /\n\[recovery\]\n/);
+});
+
+test("a written setting wins, with one line that is no warning", async (t) => {
+  const written = ["engine.max_payload_bytes", "engine.ping_interval", "engine.cors", "recovery"];
+  const options = { ...LARGE, cors: { origin() {} }, connectionStateRecovery: { skipMiddlewares: true } };
+  const output = await accepted(t, options, { written, settings: { recovery: RECOVERY } });
+  assert.match(output, /^Flotilla: .*replace these options.*: maxHttpBufferSize, pingInterval, skipMiddlewares$/m);
+  assert.doesNotMatch(output, /Warning/);
+});
+
+test("pings, and an option that no setting can express, only warn", async (t) => {
+  const output = await accepted(t, { pingInterval: 1000, cors: { origin() {} } });
+  assert.match(output, /FlotillaWarning[^]*ping_interval = "1000ms"\n# cors is a function/);
+});
+
+test("a worker only warns at a node of 0.1.11, and no longer checks once it has served", async (t) => {
+  const node = await scriptedNode(t);
+  const io = new Server({ ...LARGE, flotilla: { url: node.workersUrl, drainTimeout: 0 } });
+  t.after(() => io.close());
+  const [first] = await Promise.all([node.link(), io.start(), nextWarning(t, /max_payload_bytes/)]);
+  first.ws.terminate();
+  const second = await node.link();
+  assert.deepEqual([first.hello.checks_settings, second.hello.checks_settings], [true, undefined]);
+});
+
+test("in a trial, the worker sends the same block before and after the nodes restart, without a warning", async (t) => {
+  const options = { ...LARGE, pingTimeout: 60_000, cors: { origin: "*" } };
+  const frame = { trial: true, written: ["engine.cors"], settings: { "gateway.worker_timeout": 20_000 } };
+  const expected = ["options", `${BLOCK}\nping_timeout = "60000ms"`];
+  const { node, link, started, output } = await offer(t, options, frame);
+  assert.deepEqual(await link.take("options"), expected);
+  link.ws.close(1013);
+
+  const applied = { "engine.max_payload_bytes": 1e7, "engine.ping_interval": 1000, "engine.ping_timeout": 60_000 };
+  const next = await node.offerSettings({ ...frame, settings: { ...frame.settings, ...applied } });
+  assert.deepEqual(await next.take("options"), expected);
+  next.welcome();
+  await started;
+  await until("the count of handled frames", () => next.frames.length > 0);
+  assert.deepEqual(next.frames, [["done", 1]]);
+  assert.match(output(), /in production.*\n\n\[gateway\]\nworker_timeout = "61000ms"/);
+  assert.doesNotMatch(output(), /Warning/);
+});
