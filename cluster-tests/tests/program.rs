@@ -268,8 +268,8 @@ fn program_whose_registration_fails_says_why_and_serves_nobody() {
 }
 
 #[test]
-fn released_program_starts_no_node_in_place_of_a_command() {
-    let program = Program::new("released", "");
+fn program_with_own_parser_starts_no_node_in_place_of_a_command() {
+    let program = Program::new("own", "");
     let data = ["--data-dir", "data"];
     for args in [
         &["--check-config"][..],
@@ -289,7 +289,7 @@ fn released_program_starts_no_node_in_place_of_a_command() {
 }
 
 #[test]
-fn released_program_that_checks_its_settings_itself_still_does() {
-    let program = Program::new("released-check", "");
+fn program_with_own_parser_that_checks_its_settings_itself_still_does() {
+    let program = Program::new("own-check", "");
     assert_eq!(program.run(&["--check-config"]).0, 0);
 }

@@ -2,10 +2,9 @@
 
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
 
 use crate::apps::controllers::{RouteError, SocketServer};
-use crate::config::{Config, FullConfig};
+use crate::config::FullConfig;
 use crate::errors::write_with_causes;
 use crate::node::{DrainError, Node, RunError, StartError};
 
@@ -42,14 +41,6 @@ impl fmt::Debug for ApplicationError {
 impl ControllerApplication {
     /// Creates an application without starting it. Each start calls `register`, which registers
     /// the controllers.
-    pub fn new(
-        config: Arc<Config>,
-        register: impl Fn(&SocketServer) -> Result<(), RouteError> + Send + Sync + 'static,
-    ) -> Self {
-        Self::new_full(config.into(), register)
-    }
-
-    /// Like [`new`](Self::new), with the settings of push and tokens.
     pub fn new_full(
         config: FullConfig,
         register: impl Fn(&SocketServer) -> Result<(), RouteError> + Send + Sync + 'static,
@@ -72,10 +63,8 @@ impl ControllerApplication {
         let node = node.await?;
         match registered.expect("a node that starts has registered its application") {
             Ok(server) => {
-                self.url = Some(url(
-                    node.addresses().listen,
-                    self.config.base.listen_options.tls.is_some(),
-                ));
+                self.url =
+                    Some(url(node.addresses().listen, self.config.base.listen.tls.is_some()));
                 self.running = Some((node, server));
                 Ok(())
             }

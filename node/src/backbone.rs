@@ -9,9 +9,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
-use crate::adapter::{Cluster, Encoder};
+use crate::adapter::{AdapterSettings, Cluster};
 use crate::net::{self, Incoming};
 use crate::peers::{Member, Peers, PeersConfig, Tunnels};
+use crate::raft::config::ClusterConfig;
 use crate::raft::{Options, Peer, Raft, RaftStartError};
 use crate::state::NodeStatus;
 
@@ -31,13 +32,15 @@ impl Backbone {
     /// boxed, so that the caller's crate does not compile raft again.
     pub fn start(
         options: Options,
+        adapters: AdapterSettings,
         incoming: Incoming,
-        encoder: Encoder,
         tasks: TaskTracker,
         stop: CancellationToken,
     ) -> BoxFuture<'static, Result<Self, RaftStartError>> {
         Box::pin(async move {
             let dialer = options.dialer.clone();
+            let ClusterConfig { lease, stall_grace, .. } = options.cluster;
+            let relay_silence = relay_silence(&options.cluster);
             let raft = Arc::new(Raft::start(options).await?);
             let (peers, inbound) = Peers::new(
                 PeersConfig::default(),
@@ -47,7 +50,7 @@ impl Backbone {
                 stop.clone(),
             );
             raft.watch_links(peers.clone());
-            let tunnels = Tunnels::new(peers.clone());
+            let tunnels = Tunnels::new(peers.clone(), relay_silence);
             let routes = raft.routes().add_service(peers.service()).add_service(tunnels.service());
             let served = net::serve(incoming, routes, stop.clone().cancelled_owned());
             let serving = async move {
@@ -57,7 +60,7 @@ impl Backbone {
             };
             tasks.spawn_on(serving, raft.handle());
             let cluster =
-                Cluster::new(raft.clone(), peers.clone(), encoder, tasks.clone(), stop.clone());
+                Cluster::new(raft.clone(), peers.clone(), adapters, tasks.clone(), stop.clone());
             cluster.drop_unwanted_packets();
             cluster.order_changes_behind_direct_packets();
             let weak = Arc::downgrade(&raft);
@@ -68,20 +71,11 @@ impl Backbone {
             backbone.stop_with_runtime();
             backbone.spawn(backbone.cluster.clone().run_inbound(inbound));
             backbone.spawn(backbone.clone().watch_peers());
+            if !stall_grace.is_zero() {
+                backbone.spawn(backbone.cluster.clone().watch_lapsed_peers(lease, stall_grace));
+            }
             Ok(backbone)
         })
-    }
-
-    /// Applies `cluster.stall_grace`. Call it once, before the node serves clients or workers.
-    pub(crate) fn outlast_stalls(&self, lease: Duration, grace: Duration) {
-        if grace.is_zero() {
-            return;
-        }
-        self.raft.set_stall_grace(grace);
-        // The owner's death ends a relay. If the owner returns, TCP needs more time, because it
-        // doubles its pauses: after a cut of 4 s, it sends again at 6.6 s.
-        self.tunnels.outlast_silence(lease + 2 * grace);
-        self.spawn(self.cluster.clone().watch_lapsed_peers(lease, grace));
     }
 
     /// Stops raft if the caller's runtime ends before `stop` is cancelled. Raft may have threads
@@ -151,6 +145,16 @@ impl Drop for StopOnDrop {
             raft.abort();
         }
     }
+}
+
+/// The silence of a live owner that a relay outlasts, if that is longer than for other links.
+fn relay_silence(config: &ClusterConfig) -> Option<Duration> {
+    if config.stall_grace.is_zero() {
+        return config.relay_timeout.map(|timeout| timeout.min(config.lease));
+    }
+    // The owner's death ends a relay. If the owner returns, TCP needs more time, because it
+    // doubles its pauses: after a cut of 4 s, it sends again at 6.6 s.
+    Some(config.lease + 2 * config.stall_grace)
 }
 
 fn live_member(peer: &Peer) -> Option<Member> {

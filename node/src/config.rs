@@ -20,13 +20,12 @@ mod guessable_secrets;
 pub(crate) mod installed;
 mod listing;
 mod log_config;
-mod options;
 mod places;
 mod presence_checks;
 mod publish_checks;
 mod report;
 mod secrets;
-mod set_aside;
+mod sections;
 mod setting;
 mod setting_checks;
 mod settings_file;
@@ -45,6 +44,7 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer};
 
 use crate::adapter::OutboxLimits;
+use crate::transport::KEEP_ALIVE;
 
 pub use crate::adapter::{DeliveryMode, OutboxPolicy, RecoveryConfig};
 pub use crate::apps::admin_ui::{AdminUiConfig, AdminUiMode};
@@ -70,15 +70,15 @@ pub(crate) use asked_command::refuse_if_asked_for_command;
 pub use config_error::ConfigError;
 pub(crate) use dev_member::{DevMember, NODES_DIR};
 pub(crate) use development::{DEV_DIR, DevFlags, MEMBER_FLAG, NODES_ID, SETTINGS_OF_INIT};
-pub(crate) use full_config::{Development, Reread};
+pub use full_config::FullConfig;
+pub(crate) use full_config::Reread;
 pub use log_config::{LogConfig, LogFormat};
-pub use options::{AdminOptions, ListenOptions};
 pub use report::SettingsReport;
 pub(crate) use report::log_warnings;
+pub use sections::{MetricsConfig, PresenceConfig, PublishConfig, WebhookConfig};
 pub(crate) use sources::Reader;
-pub use table::FullConfig;
 
-/// The basic settings. They are the field `base` of a [`FullConfig`], which has all settings.
+/// The field `base` of a [`FullConfig`]. It has most sections of the settings.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
@@ -98,13 +98,7 @@ pub struct Config {
     pub drain_rate: Option<NonZeroUsize>,
     pub node: NodeConfig,
     pub listen: ListenConfig,
-    /// The other keys of the section `[listen]`.
-    #[serde(skip)]
-    pub listen_options: ListenOptions,
     pub admin: AdminConfig,
-    /// The other keys of the section `[admin]`.
-    #[serde(skip)]
-    pub admin_options: AdminOptions,
     pub limits: RateLimits,
     pub cluster: ClusterConfig,
     pub raft: RaftConfig,
@@ -129,9 +123,7 @@ impl Default for Config {
             drain_rate: None,
             node: NodeConfig::default(),
             listen: ListenConfig::default(),
-            listen_options: ListenOptions::default(),
             admin: AdminConfig::default(),
-            admin_options: AdminOptions::default(),
             limits: RateLimits::default(),
             cluster: ClusterConfig::default(),
             raft: RaftConfig::default(),
@@ -143,6 +135,15 @@ impl Default for Config {
             log: LogConfig::default(),
             admin_ui: AdminUiConfig::default(),
             gateway: GatewayConfig::default(),
+        }
+    }
+}
+
+impl Config {
+    /// Turns `admin_ui.enabled` into an item of `apps`, which is all that the node looks at.
+    pub(crate) fn list_admin_ui(&mut self) {
+        if std::mem::take(&mut self.admin_ui.enabled) && !self.apps.contains(&App::Admin) {
+            self.apps.push(App::Admin);
         }
     }
 }
@@ -161,6 +162,8 @@ pub enum App {
     EngineEcho,
     /// Passes clients on to workers: processes of an application in any language.
     Gateway,
+    /// Serves the clients of `auth.namespaces` for a backend that uses the HTTP API.
+    Push,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -196,11 +199,23 @@ impl Default for NodeConfig {
 pub struct ListenConfig {
     /// The address for clients. With port 0, the system chooses a free port.
     pub address: SocketAddr,
+    /// How long an HTTP connection may be idle between two requests.
+    #[serde(with = "humantime_serde")]
+    pub keep_alive: Duration,
+    /// The proxies that must send a header of the PROXY protocol.
+    pub proxy_protocol: TrustProxy,
+    /// The certificate for clients. Without it, clients connect by `http` and `ws`.
+    pub tls: Option<ListenTls>,
 }
 
 impl Default for ListenConfig {
     fn default() -> Self {
-        Self { address: SocketAddr::from(([127, 0, 0, 1], 3001)) }
+        Self {
+            address: SocketAddr::from(([127, 0, 0, 1], 3001)),
+            keep_alive: KEEP_ALIVE,
+            proxy_protocol: TrustProxy::Nobody,
+            tls: None,
+        }
     }
 }
 
@@ -209,11 +224,13 @@ impl Default for ListenConfig {
 pub struct AdminConfig {
     /// The address for metrics, health and drain. It must not be public.
     pub address: SocketAddr,
+    /// Requests that change something must carry this token.
+    pub token: Option<AdminToken>,
 }
 
 impl Default for AdminConfig {
     fn default() -> Self {
-        Self { address: SocketAddr::from(([127, 0, 0, 1], 4001)) }
+        Self { address: SocketAddr::from(([127, 0, 0, 1], 4001)), token: None }
     }
 }
 

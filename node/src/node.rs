@@ -1,7 +1,7 @@
 //! A running node, and its ports for clients and operators.
 //!
-//! `node/start.rs` starts the parts, `node/run.rs` waits for a reason to stop, and `node/drain.rs`
-//! then stops the parts.
+//! `node/parts.rs` gives each part its settings, and `node/start.rs` starts the parts. `node/run.rs`
+//! waits for a reason to stop, and `node/drain.rs` then stops the parts.
 
 mod admin_view;
 mod built_in_apps;
@@ -11,6 +11,7 @@ mod drain_schedule;
 mod greeting;
 mod health;
 mod operations;
+pub mod parts;
 mod ports;
 mod reload;
 mod run;
@@ -36,7 +37,7 @@ use crate::apps::gateway::Gateway;
 use crate::apps::push::ClientEvents;
 use crate::apps::rebalance::{RebalanceSettings, Rebalancer};
 use crate::backbone::Backbone;
-use crate::config::{App, Config, Durability, FullConfig};
+use crate::config::{App, Durability, FullConfig};
 use crate::net::ClientTls;
 use crate::raft::Status;
 use crate::server::{Io, SessionLayer};
@@ -83,24 +84,13 @@ pub struct Node {
 impl Node {
     /// Starts the parts one after the other. The node serves clients once it is a member of a
     /// cluster with a leader. Until then it answers 503, and `/readyz` gives the reason.
-    pub async fn start(config: Arc<Config>) -> Result<Self, StartError> {
-        Self::start_with(config, |_io| {}).await
-    }
-
-    /// Like [`start`](Self::start), for a node with an application. `register` adds the
-    /// application's namespaces and handlers before the first client can connect.
+    ///
+    /// `register` adds the application's namespaces and handlers before the first client can
+    /// connect.
     ///
     /// If the program has no subscriber of `tracing`, the node starts the log as the section
     /// `[log]` of its settings says. A subscriber that the program sets before
     /// [`run`](Self::run) takes over.
-    pub async fn start_with(
-        config: Arc<Config>,
-        register: impl FnOnce(&Io),
-    ) -> Result<Self, StartError> {
-        Self::start_full(config.into(), register).await
-    }
-
-    /// Like [`start_with`](Self::start_with), with all settings.
     pub async fn start_full(
         config: FullConfig,
         register: impl FnOnce(&Io),
@@ -108,17 +98,9 @@ impl Node {
         Self::start_parts(true, config, infallible(register)).await
     }
 
-    /// Like [`start_with`](Self::start_with), for an application that has its own HTTP server. The
+    /// Like [`start_full`](Self::start_full), for an application that has its own HTTP server. The
     /// node does not listen for clients. It gets them through [`layer`](Self::layer).
     /// [`run_with`](Self::run_with) runs the node and the server.
-    pub async fn embed(
-        config: Arc<Config>,
-        register: impl FnOnce(&Io),
-    ) -> Result<Self, StartError> {
-        Self::embed_full(config.into(), register).await
-    }
-
-    /// Like [`embed`](Self::embed), with all settings.
     pub async fn embed_full(
         config: FullConfig,
         register: impl FnOnce(&Io),
@@ -154,8 +136,6 @@ impl Node {
         self.transport.relay_through(self.backbone.tunnels.clone());
         self.tasks
             .spawn(self.transport.clone().bound_outboxes(self.config.base.outbox.total_bytes()));
-        self.transport.set_keep_alive(self.config.base.listen_options.keep_alive);
-        self.transport.limit_connections(&self.config.base.limits);
         if let Some(port) = port {
             self.tasks.spawn(self.transport.clone().serve_with_tls(port.listener, tls));
         }
@@ -251,7 +231,7 @@ impl Node {
     fn start_rebalancer(&self, view: AdminView) -> Arc<Rebalancer> {
         let settings = RebalanceSettings {
             node_name: self.config.base.node.name.clone(),
-            after: self.config.rebalance_after,
+            after: self.config.base.cluster.rebalance_after,
             pace: self.drain_pace(),
             connection_rate: self.config.base.limits.connection_rate,
         };
@@ -273,7 +253,7 @@ impl Node {
             certificates: self.reloadable.certificates.clone(),
             drain_requested: self.drain_requested.clone(),
             has_client_port,
-            max_session_bytes: self.config.max_session_total_bytes,
+            max_session_bytes: self.config.base.session.max_total_bytes,
             max_idempotency_keys: self.config.push.max_keys,
         };
         let (measured, ready, healthy) =
@@ -299,7 +279,7 @@ impl Node {
         let has_admin_ui = self.config.base.apps.contains(&App::Admin);
         let is_dev = self.config.development.is_some();
         let admin = admin.with_diagnostics(Diagnostics::new(&self.io, has_admin_ui, is_dev));
-        Arc::new(admin.with_token(self.config.base.admin_options.token.clone()))
+        Arc::new(admin.with_token(self.config.base.admin.token.clone()))
     }
 }
 

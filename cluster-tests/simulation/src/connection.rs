@@ -1,33 +1,18 @@
 //! Connects a client to the server of its machine, in place of the transport.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::time::Duration;
 
-use flotilla::adapter::{Outbox, RecoveryConfig};
-use flotilla::backbone::Backbone;
+use flotilla::adapter::Outbox;
 use flotilla::engineio::{CloseReason, Message};
 use flotilla::random;
-use flotilla::server::{Handshake, Io, SessionConfig, Settings};
+use flotilla::server::{Handshake, Io};
 use flotilla::transport::{Accept as _, ConnectionHandler};
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{client, frames};
-
-pub(super) fn server(backbone: &Backbone, recovery: HashMap<String, RecoveryConfig>) -> Io {
-    let settings = Settings {
-        connect_timeout: Duration::from_secs(40),
-        delivery: HashMap::new(),
-        cleanup_empty_child_namespaces: false,
-        recovery,
-        session: SessionConfig::default(),
-        allow_eio3: false,
-        event_rate: None,
-    };
-    Io::new(backbone.cluster.clone(), settings)
-}
 
 /// A packet of any namespace, or the end of the connection.
 #[derive(Debug)]

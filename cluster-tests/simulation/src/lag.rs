@@ -1,7 +1,7 @@
 //! Simulates direct packets to or from one slow follower. Changes must not overtake them, and the
 //! changes of the other machines must stay fast.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::TaskTracker;
 
-use super::connection::{Connection, Received, server};
+use super::connection::{Connection, Received};
 use super::faults::simulated_network;
 use super::machine::{Machine, name};
 use super::uplinks::Uplinks;
@@ -111,7 +111,10 @@ impl Trial {
         if machine.number == SLOW {
             sleep(START / 2).await;
         }
-        let io = server(&machine.start(&TaskTracker::new()).await?, HashMap::new());
+        let io = flotilla::node::parts::new_server(
+            &machine.start(&TaskTracker::new()).await?,
+            &machine.config,
+        );
         io.of("/");
         io.of("/other");
         while io.ready().is_err() {

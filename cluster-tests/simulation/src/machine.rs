@@ -1,17 +1,15 @@
 //! A simulated machine: its disk outlives its processes.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
-use flotilla::adapter::{DeliveryMode, Encoder};
-use flotilla::apps::gateway::simulated::set_stall_grace;
+use flotilla::adapter::DeliveryMode;
 use flotilla::backbone::Backbone;
+use flotilla::config::FullConfig;
 use flotilla::net::{BoxedIo, Dialer, Incoming};
-use flotilla::raft::config::{ClusterConfig, RaftConfig};
+use flotilla::node::parts;
 use flotilla::raft::{MemoryDisk, Options, ParcelSettings, Raft, Status, Threads};
-use flotilla::state::SessionKeys;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use turmoil::net::{TcpListener, TcpStream};
@@ -55,11 +53,10 @@ pub(super) fn stall_grace() -> Duration {
 pub(super) struct Machine {
     pub(super) number: usize,
     pub(super) count: usize,
-    /// The number of machines needed to form a cluster.
-    pub(super) expected: usize,
     pub(super) disk: Mutex<MemoryDisk>,
     /// How far this machine's clock is ahead of the simulated time.
     pub(super) skew_ms: u64,
+    pub(super) config: FullConfig,
     pub(super) parcels: ParcelSettings,
     pub(super) history: History,
     pub(super) town: Town,
@@ -75,6 +72,24 @@ pub(super) fn name(machine: usize) -> String {
     format!("n{machine}")
 }
 
+/// The settings of one of `count` machines, of which `expected` form a cluster.
+pub(super) fn config(number: usize, count: usize, expected: usize) -> FullConfig {
+    let mut config = FullConfig::default();
+    let base = &mut config.base;
+    base.node.name = name(number);
+    base.raft.snapshot_interval = SNAPSHOT_INTERVAL;
+    base.raft.replace_voter_after = REPLACE_VOTER_AFTER;
+    base.cluster.seeds = (0..count).map(address).collect();
+    base.cluster.bootstrap_expect = expected;
+    base.cluster.stall_grace = stall_grace();
+    // The checks expect an isolated node to keep its clients, except those of `sickness.rs`.
+    base.cluster.isolation_timeout = None;
+    base.socketio.connect_timeout = Duration::from_secs(40);
+    // A session index is local to a node. Only some nodes get one, and all must behave the same.
+    base.session.index.extend(number.is_multiple_of(2).then(|| "group".to_owned()));
+    config
+}
+
 impl Machine {
     /// A machine for a simulation without clients.
     pub(super) fn idle(
@@ -83,10 +98,14 @@ impl Machine {
         expected: usize,
         disk: MemoryDisk,
     ) -> Arc<Self> {
+        Self::idle_with(number, config(number, count, expected), disk)
+    }
+
+    pub(super) fn idle_with(number: usize, config: FullConfig, disk: MemoryDisk) -> Arc<Self> {
         Arc::new(Self {
             number,
-            count,
-            expected,
+            count: config.base.cluster.seeds.len(),
+            config,
             disk: Mutex::new(disk),
             skew_ms: 0,
             parcels: ParcelSettings::default(),
@@ -124,11 +143,9 @@ impl Machine {
     pub(super) async fn start(&self, tasks: &TaskTracker) -> turmoil::Result<Backbone> {
         let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
         let incoming = incoming(listener, self.uplinks.clone());
-        let (encoder, stop) = (Encoder::default(), CancellationToken::new());
+        let (adapters, stop) = (parts::adapter_settings(&self.config), CancellationToken::new());
         let backbone =
-            Backbone::start(self.options(), incoming, encoder, tasks.clone(), stop).await?;
-        set_stall_grace(&backbone, stall_grace());
-        backbone.raft.configure_parcels(self.parcels.clone());
+            Backbone::start(self.options(), adapters, incoming, tasks.clone(), stop).await?;
         *self.raft.lock().expect("nothing panics while it holds it") =
             Arc::downgrade(&backbone.raft);
         Ok(backbone)
@@ -185,28 +202,14 @@ impl Machine {
             let now = turmoil::since_epoch().unwrap_or_default();
             now.as_millis() as u64 + skew_ms
         };
+        let dialer = Dialer::new(move |uri| dial(uri, uplinks.clone(), firewall.clone()));
         Options {
-            raft: RaftConfig {
-                snapshot_interval: SNAPSHOT_INTERVAL,
-                replace_voter_after: REPLACE_VOTER_AFTER,
-                ..RaftConfig::default()
-            },
-            cluster: ClusterConfig {
-                seeds: (0..self.count).map(address).collect(),
-                bootstrap_expect: self.expected,
-                ..ClusterConfig::default()
-            },
-            name: name(self.number),
             version: "simulated".to_owned(),
-            address: address(self.number),
-            data_dir: PathBuf::new(),
-            dialer: Dialer::new(move |uri| dial(uri, uplinks.clone(), firewall.clone())),
             threads: Threads::Shared,
             disk: Some(self.disk().clone()),
-            // A session index is local to a node. Only some nodes get one, and all must behave the
-            // same.
-            session_keys: SessionKeys::new(self.number.is_multiple_of(2).then_some("group")),
+            parcels: self.parcels.clone(),
             clock: Some(Arc::new(clock)),
+            ..parts::raft_options(&self.config.base, address(self.number), dialer)
         }
     }
 

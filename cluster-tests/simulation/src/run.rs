@@ -15,7 +15,7 @@ use super::faults::{
     Episode, Fault, FaultKind, LONG_CALM_MS, MAX_LATENCY, Network, simulated_network,
 };
 use super::history::{Answer, Event, History};
-use super::machine::{FIRST_LARGE_SEED, Machine, name, stall_grace};
+use super::machine::{self, FIRST_LARGE_SEED, Machine, name, stall_grace};
 use super::observer::Observer;
 use super::single_task::SingleTask;
 use super::traffic::Town;
@@ -143,10 +143,15 @@ impl Run {
         Duration::from_millis([0, 100, 20, 100, 50][self.seed as usize % 5])
     }
 
+    fn config(self, number: usize, count: usize, expected: usize) -> flotilla::config::FullConfig {
+        let mut config = machine::config(number, count, expected);
+        // A client sends one or two packets at once. 1,200 bytes need several.
+        config.base.raft.parcel_bytes = if self.seed % 7 == 6 { 1_200 } else { 1 };
+        config
+    }
+
     fn parcel_settings(self) -> ParcelSettings {
         let mut settings = ParcelSettings::default();
-        // A client sends one or two packets at once. 1,200 bytes need several.
-        settings.parcel_bytes = if self.seed % 7 == 6 { 1_200 } else { 1 };
         if self.seed.is_multiple_of(5) {
             settings.store_bytes = 64 << 10;
         }
@@ -199,7 +204,7 @@ impl World {
                 Arc::new(Machine {
                     number,
                     count,
-                    expected,
+                    config: run.config(number, count, expected),
                     parcels: run.parcel_settings(),
                     disk: Mutex::new(disk),
                     skew_ms: draw.below(max_skew_ms),

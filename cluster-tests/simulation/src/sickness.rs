@@ -21,6 +21,9 @@ use super::machine::{Machine, name};
 const TICK: Duration = Duration::from_millis(4);
 const FAST_SYNC: Duration = Duration::from_millis(3);
 
+/// In [`Ailment::Isolation`], only this machine has no `cluster.isolation_timeout`.
+const PATIENT_MACHINE: usize = 0;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Ailment {
     /// The syncs of a follower take up to 0.5 s, under load.
@@ -29,7 +32,7 @@ pub enum Ailment {
     HungLeader,
     /// A follower loses only its link to the leader.
     CutLink,
-    /// A machine reaches no other one, first without `cluster.isolation_timeout` and then with it.
+    /// A machine without `cluster.isolation_timeout` reaches no other one, and then one with it.
     Isolation,
     /// All disks become slow, and then the leader falls silent.
     SlowElection,
@@ -55,7 +58,14 @@ pub fn sicken(ailment: Ailment, seed: u64) -> Result<(), String> {
     };
     let has_firewall = matches!(ailment, Ailment::Firewall | Ailment::LonelyLeader);
     let mut sim = simulated_network(seed, TICK);
-    let machine = |number| Machine::idle(number, count, voters, MemoryDisk::slow(FAST_SYNC));
+    let machine = |number| {
+        let mut config = super::machine::config(number, count, voters);
+        config.base.cluster.isolation_timeout = match ailment {
+            Ailment::Isolation if number != PATIENT_MACHINE => Some(Duration::from_secs(5)),
+            _ => has_firewall.then_some(Duration::from_secs(10)),
+        };
+        Machine::idle_with(number, config, MemoryDisk::slow(FAST_SYNC))
+    };
     let machines: Vec<_> = (0..count).map(machine).collect();
     let pause = if ailment == Ailment::SlowDisk { TICK } else { 100 * TICK };
     for machine in machines.iter().cloned() {
@@ -118,7 +128,7 @@ impl Trial {
                 self.expect_out(*victim.insert(follower), "NoLease")?;
                 self.sim.repair(name(leader), name(follower));
             }
-            Ailment::Isolation => self.isolate(*victim.insert(any))?,
+            Ailment::Isolation => self.isolate(*victim.insert(any.max(PATIENT_MACHINE + 1)))?,
             Ailment::SlowElection => self.elect_slowly(leader, slow_sync)?,
             Ailment::Firewall => {
                 let faulty = if (self.seed / 15).is_multiple_of(2) { leader } else { follower };
@@ -168,16 +178,21 @@ impl Trial {
     }
 
     fn isolate(&mut self, victim: usize) -> Result<(), String> {
-        self.others(victim).into_iter().for_each(|it| self.sim.partition(name(victim), name(it)));
+        self.set_links(PATIENT_MACHINE, |sim, a, b| sim.partition(a, b));
         self.pass(15_000)?;
         if !self.were_sick.is_empty() {
             return Err("a node has let its clients go without the setting".to_owned());
         }
-        (0..self.machines.len())
-            .for_each(|it| self.raft(it).simulate_isolation_timeout(Duration::from_secs(5)));
+        self.set_links(PATIENT_MACHINE, |sim, a, b| sim.repair(a, b));
+        self.within(20_000, "the machine returns", Self::are_all_ready)?;
+        self.set_links(victim, |sim, a, b| sim.partition(a, b));
         self.expect_out(victim, "Isolated")?;
-        self.others(victim).into_iter().for_each(|it| self.sim.repair(name(victim), name(it)));
+        self.set_links(victim, |sim, a, b| sim.repair(a, b));
         Ok(())
+    }
+
+    fn set_links(&self, machine: usize, set: impl Fn(&Sim<'_>, String, String)) {
+        self.others(machine).into_iter().for_each(|it| set(&self.sim, name(machine), name(it)));
     }
 
     /// Blocks these directions until exactly one machine has stayed out of service for a while,
@@ -188,7 +203,6 @@ impl Trial {
         let firewalls: Vec<_> =
             self.machines.iter().filter_map(|it| it.firewall.get().cloned()).collect();
         let incarnations: Vec<_> = all.clone().map(|it| self.raft(it).incarnation()).collect();
-        all.for_each(|it| self.raft(it).simulate_isolation_timeout(Duration::from_secs(10)));
         for (from, to) in directions {
             firewalls[*from].rules().insert(name(*to), rule);
         }

@@ -30,7 +30,7 @@ fn main() -> ExitCode {
         Some("express.io") => flotilla::main(configure_as_express_io),
         Some("overload") => flotilla::main(serve_slowly),
         Some("failing") => flotilla::main(|_io| Err::<(), _>("the database is away")),
-        form => released(form == Some("released-check")).report(),
+        form => own_parser(form == Some("own-check")).report(),
     }
 }
 
@@ -58,15 +58,15 @@ async fn with_flags(program: Program) -> Result<(), Failure> {
     serve(config).await
 }
 
-/// As the guides of the releases have it.
+/// Parses its command line without `Program`.
 #[tokio::main]
-async fn released(knows_check: bool) -> Result<(), Failure> {
+async fn own_parser(knows_check: bool) -> Result<(), Failure> {
     let args = NodeArgs::parse();
-    let config = Config::load(&args)?;
+    let config = FullConfig::load(&args)?;
     if knows_check && args.check_config {
         return Ok(());
     }
-    Ok(Node::start(config.into()).await?.run().await?)
+    serve(config).await
 }
 
 /// The Rust form of `js/faults/apps/overload.cjs`.

@@ -40,6 +40,15 @@ use crate::raft::{Raft, UnhandledBatches};
 use crate::socketio::Payload;
 use crate::state::{FeatureLevel, Namespace, NodeId, PresenceRooms, SessionFilter, State, Target};
 
+/// The settings that the adapters of a node share.
+#[derive(Default)]
+pub struct AdapterSettings {
+    pub(crate) encoder: Encoder,
+    pub(crate) presence_rooms: PresenceRooms,
+    /// The setting `metrics.events`.
+    pub(crate) listed_events: Vec<String>,
+}
+
 /// All adapters of this node, and what they share.
 pub struct Cluster {
     pub(super) raft: Arc<Raft>,
@@ -51,8 +60,8 @@ pub struct Cluster {
     pub(super) notice_handler: OnceLock<NoticeHandler>,
     pub(super) call_handlers: CallHandlers,
     pub(super) close_listener: OnceLock<CloseListener>,
-    /// Unset if no room has presence.
-    presence_rooms: OnceLock<PresenceRooms>,
+    /// `None` if no room has presence.
+    presence_rooms: Option<PresenceRooms>,
     pub(super) member_lists: ListCache,
     pub(crate) observer: ObserverSlot,
     pub(crate) handler_waits: HandlerWaits,
@@ -84,7 +93,7 @@ impl Cluster {
     pub(crate) fn new(
         raft: Arc<Raft>,
         peers: Peers,
-        encoder: Encoder,
+        settings: AdapterSettings,
         tasks: TaskTracker,
         shutdown: CancellationToken,
     ) -> Arc<Self> {
@@ -100,18 +109,18 @@ impl Cluster {
             notice_handler: OnceLock::new(),
             call_handlers: CallHandlers::default(),
             close_listener: OnceLock::new(),
-            presence_rooms: OnceLock::new(),
+            presence_rooms: Some(settings.presence_rooms).filter(|rooms| !rooms.is_empty()),
             member_lists: ListCache::default(),
             observer: ObserverSlot::default(),
             handler_waits: HandlerWaits::default(),
-            events: EventMonitor::default(),
+            events: EventMonitor::new(settings.listed_events),
             ended_sockets: Arc::new(EndedSockets::new()),
             adapters: RwLock::default(),
             broadcast_budget: InboundBudget::default(),
             unconfirmed: Mutex::default(),
             lags: Mutex::default(),
             arrived_markers: watch::Sender::default(),
-            encoder,
+            encoder: settings.encoder,
             tasks,
             handlers: TaskTracker::new(),
             shutdown,
@@ -246,15 +255,8 @@ impl Cluster {
         &self.raft
     }
 
-    /// Only the first call counts. It must come before the first client.
-    pub(crate) fn set_presence_rooms(&self, rooms: PresenceRooms) {
-        if !rooms.is_empty() {
-            self.presence_rooms.get_or_init(|| rooms);
-        }
-    }
-
     pub(crate) fn presence_rooms(&self) -> Option<&PresenceRooms> {
-        self.presence_rooms.get()
+        self.presence_rooms.as_ref()
     }
 
     /// Only the first call counts.

@@ -43,7 +43,7 @@ pub use acks::Answers;
 pub use acks::ack_collectors::AnswersFuture;
 pub(crate) use acks::moved_acks::AckDiversion;
 pub(crate) use acks::moved_collector::MovedCollector;
-pub use cluster::Cluster;
+pub use cluster::{AdapterSettings, Cluster};
 pub use local::Local;
 pub(crate) use local::connecting::PidBinding;
 pub(crate) use local::ended_sockets::{EndedSocket, EndedSockets, Ending};

@@ -1,10 +1,13 @@
 //! The settings of tokens: the section `[auth]`.
 
+use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use http::Uri;
-use serde::Deserialize;
+use serde::de::value::SeqAccessDeserializer;
+use serde::de::{self, SeqAccess, Unexpected, Visitor};
+use serde::{Deserialize, Deserializer};
 
 use super::claims::is_template;
 use super::key_file::wrong_format;
@@ -34,17 +37,12 @@ pub struct AuthConfig {
     pub jwks_proxy: Option<String>,
     /// Whether `jwks` may be loaded from another machine without TLS.
     pub jwks_allow_plain: bool,
-    /// If set, each token must have this `iss`, or one of `more_issuers`.
-    pub issuer: Option<String>,
-    /// The further items, if the setting `auth.issuer` is a list.
-    #[serde(skip)]
-    pub more_issuers: Vec<String>,
-    /// If set, each token must have this audience, or one of `more_audiences`. Otherwise it must
-    /// have none.
-    pub audience: Option<String>,
-    /// The further items, if the setting `auth.audience` is a list.
-    #[serde(skip)]
-    pub more_audiences: Vec<String>,
+    /// Each token must have one of these as its `iss`, unless the list is empty.
+    #[serde(deserialize_with = "text_or_list")]
+    pub issuer: Vec<String>,
+    /// Each token must have one of these audiences. If the list is empty, it must have none.
+    #[serde(deserialize_with = "text_or_list")]
+    pub audience: Vec<String>,
     /// Values that each token must have, as `claim=value`.
     pub required_claims: Vec<String>,
     /// Claims that become keys of the session, as `claim` or `key=claim`.
@@ -89,10 +87,8 @@ impl Default for AuthConfig {
             jwks: None,
             jwks_proxy: None,
             jwks_allow_plain: false,
-            issuer: None,
-            more_issuers: Vec::new(),
-            audience: None,
-            more_audiences: Vec::new(),
+            issuer: Vec::new(),
+            audience: Vec::new(),
             required_claims: Vec::new(),
             session_claims: Vec::new(),
             rooms: Vec::new(),
@@ -107,6 +103,37 @@ impl Default for AuthConfig {
     }
 }
 
+/// Refuses an empty list, which would turn the check off.
+fn text_or_list<'de, D: Deserializer<'de>>(given: D) -> Result<Vec<String>, D::Error> {
+    struct TextOrList;
+
+    impl<'de> Visitor<'de> for TextOrList {
+        type Value = Vec<String>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a string")
+        }
+
+        fn visit_str<E: de::Error>(self, text: &str) -> Result<Self::Value, E> {
+            Ok(vec![text.to_owned()])
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<Self::Value, A::Error> {
+            let texts = Vec::deserialize(SeqAccessDeserializer::new(list))?;
+            if texts.is_empty() {
+                return Err(de::Error::invalid_type(Unexpected::Seq, &self));
+            }
+            Ok(texts)
+        }
+
+        fn visit_unit<E: de::Error>(self) -> Result<Self::Value, E> {
+            Ok(Vec::new())
+        }
+    }
+
+    given.deserialize_any(TextOrList)
+}
+
 impl Default for ClaimNames {
     fn default() -> Self {
         let [audience, user, session, rooms, may_join] =
@@ -118,14 +145,6 @@ impl Default for ClaimNames {
 impl AuthConfig {
     pub(crate) fn is_on(&self) -> bool {
         !self.namespaces.is_empty()
-    }
-
-    pub(super) fn issuers(&self) -> impl Iterator<Item = &str> {
-        self.issuer.iter().chain(&self.more_issuers).map(String::as_str)
-    }
-
-    pub(super) fn audiences(&self) -> impl Iterator<Item = &str> {
-        self.audience.iter().chain(&self.more_audiences).map(String::as_str)
     }
 
     /// Each item of `required_claims` as a claim and its value.
@@ -187,10 +206,10 @@ impl AuthConfig {
         }
         let problem = "is needed with auth.jwks: a provider signs tokens for others, too. \
                        Only a file in PEM needs none";
-        require(self.issuer.is_some(), "issuer", problem)?;
+        require(!self.issuer.is_empty(), "issuer", problem)?;
         let problem = "is needed with auth.jwks: a provider signs tokens for others, too. \
                        If its tokens have no aud, name another claim in auth.claims.audience";
-        require(self.audience.is_some(), "audience", problem)
+        require(!self.audience.is_empty(), "audience", problem)
     }
 
     /// Whether the keys cross a network without TLS.
@@ -207,10 +226,10 @@ impl AuthConfig {
         let keys = match path.map(std::fs::read) {
             Some(Ok(file)) => match wrong_format(&file) {
                 // Otherwise the error would ask for these settings, and hide the cause.
-                Some(cause) if self.issuer.is_none() || self.audience.is_none() => Err(cause),
+                Some(cause) if self.issuer.is_empty() || self.audience.is_empty() => Err(cause),
                 _ => public_keys_in(&file),
             },
-            Some(Err(_)) if self.issuer.is_none() => Err("the file cannot be read"),
+            Some(Err(_)) if self.issuer.is_empty() => Err("the file cannot be read"),
             // The node reports an unreadable JWKS when it loads the keys.
             Some(Err(_)) | None => return Ok(false),
         };
@@ -218,8 +237,8 @@ impl AuthConfig {
     }
 
     fn check_claims(&self) -> Result<(), InvalidSetting> {
-        require(!self.issuers().any(str::is_empty), "issuer", "must not be empty")?;
-        require(!self.audiences().any(str::is_empty), "audience", "must not be empty")?;
+        require(!self.issuer.iter().any(String::is_empty), "issuer", "must not be empty")?;
+        require(!self.audience.iter().any(String::is_empty), "audience", "must not be empty")?;
         let ClaimNames { audience, user, session, rooms, may_join, login } = &self.claims;
         let has_audience = !audience.is_empty() && !audience.iter().any(String::is_empty);
         require(has_audience, "claims.audience", "must name a claim, as in [\"azp\"]")?;
@@ -244,13 +263,11 @@ impl AuthConfig {
 
     /// The keys and problems of values that are probably mistakes.
     pub(crate) fn warnings(&self) -> impl Iterator<Item = (&'static str, &'static str)> + use<> {
-        let has_comma = |first: &Option<String>, more: &[String]| {
-            more.is_empty() && first.as_ref().is_some_and(|text| text.contains(','))
-        };
+        let has_comma = |texts: &[String]| matches!(texts, [text] if text.contains(','));
         let one_text = "has a comma, but counts as one text; write a list as [\"a\", \"b\"]";
         let warnings = [
-            (has_comma(&self.issuer, &self.more_issuers), "auth.issuer", one_text),
-            (has_comma(&self.audience, &self.more_audiences), "auth.audience", one_text),
+            (has_comma(&self.issuer), "auth.issuer", one_text),
+            (has_comma(&self.audience), "auth.audience", one_text),
         ];
         warnings.into_iter().filter_map(|(holds, key, problem)| holds.then_some((key, problem)))
     }

@@ -139,19 +139,19 @@ pub(super) fn issued_at(claims: &Claims, config: &AuthConfig, now: f64) -> Optio
 /// Checks who has issued the token, and for what.
 fn check_purpose(claims: &Claims, config: &AuthConfig) -> Result<(), TokenRefusal> {
     let values = |claim| present(claims, claim).map(texts).unwrap_or_default();
-    let is_issuer = |iss: &str| config.issuers().any(|issuer| issuer == iss);
-    if config.issuer.is_some() && !values("iss").iter().any(|iss| is_issuer(iss)) {
+    let is_issuer = |iss: &str| config.issuer.iter().any(|issuer| issuer == iss);
+    if !config.issuer.is_empty() && !values("iss").iter().any(|iss| is_issuer(iss)) {
         return Err(TokenRefusal::bad("its iss is not auth.issuer"));
     }
     let names = &config.claims.audience;
-    let is_audience = |value: &str| config.audiences().any(|audience| audience == value);
+    let is_audience = |value: &str| config.audience.iter().any(|audience| audience == value);
     let is_empty_list = |value: &Value| value.as_array().is_some_and(Vec::is_empty);
     let has = |name: &&String| present(claims, name).is_some_and(|value| !is_empty_list(value));
     match names.iter().find(has) {
         Some(name) if !values(name).iter().any(|value| is_audience(value)) => {
             return Err(TokenRefusal::bad(format!("its {name} is not auth.audience")));
         }
-        None if config.audience.is_some() => {
+        None if !config.audience.is_empty() => {
             return Err(TokenRefusal::bad(format!(
                 "it needs {}, or name the claim that has its audience in auth.claims.audience",
                 names.join(" or ")

@@ -239,8 +239,9 @@ impl Tokens {
         let (now, config) = (self.now(), &self.secrets_config);
         claims.insert("iat".to_owned(), now.saturating_sub(config.iat_offset).as_secs().into());
         claims.insert("exp".to_owned(), ((now + lifetime).as_secs_f64().ceil() as u64).into());
-        let issuer = issuer.as_deref().map(|issuer| ("iss", issuer));
-        let audience = names.audience.first().map(String::as_str).zip(audience.as_deref());
+        let issuer = issuer.first().map(|issuer| ("iss", issuer.as_str()));
+        let audience =
+            names.audience.first().map(String::as_str).zip(audience.first().map(String::as_str));
         for (claim, value) in
             issuer.into_iter().chain(audience).chain(self.config.required_values())
         {

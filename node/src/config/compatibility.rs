@@ -30,7 +30,7 @@ fn parse(version: &str) -> Option<[u32; 3]> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Args, Config, FullConfig};
+    use crate::config::{Args, FullConfig};
 
     fn load(value: &str) -> Result<FullConfig, String> {
         let variable = ("FLOTILLA_COMPATIBILITY".to_owned(), value.to_owned());
@@ -50,14 +50,5 @@ mod tests {
             let error = load(value).unwrap_err();
             assert!(error.contains("a version such as"), "{error}");
         }
-    }
-
-    #[test]
-    fn program_with_only_a_config_checks_the_setting() {
-        let load = |value: &str| {
-            Config::load(&Args { set: vec![format!("compatibility={value}")], ..Args::default() })
-        };
-        assert!(load("0.1.9").is_ok() && load("0.1.11").is_ok());
-        assert!(load("0.1.4").unwrap_err().to_string().contains("upgrade steps"));
     }
 }

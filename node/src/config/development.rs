@@ -78,7 +78,7 @@ impl SettingsReport {
         let files = if files.is_empty() && of_project[0].is_file() { &of_project } else { files };
         let own = Self::read_files(args, files, Reader::Node)?;
         let lacks = |key: &str| !own.given.contains(key);
-        if flags.no_workers && !lacks("apps") && !own.config.has_push_app {
+        if flags.no_workers && !lacks("apps") && !own.config.has_push_app() {
             let problem = "must have push for --no-workers; remove one of the two".to_owned();
             return Err(own.places.error(SettingProblem { key: "apps".to_owned(), problem }));
         }

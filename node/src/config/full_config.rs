@@ -1,4 +1,4 @@
-//! What [`FullConfig`] has beyond its declarations, such as the rules that span settings.
+//! All settings of a node in one struct, and the rules that span its sections.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,11 +10,41 @@ use std::sync::Arc;
 use super::presence_checks::check_presence;
 use super::publish_checks::check_publish;
 use super::setting_checks::{SettingProblem, check_recovery_limits, require};
-use super::table::{FullConfig, SETTINGS};
-use super::{App, Config, ConfigError, DevMember, TrialOptions};
+use super::table::SETTINGS;
+use super::{
+    App, AuthConfig, Config, ConfigError, DevMember, MetricsConfig, PresenceConfig, PublishConfig,
+    PushConfig, RecoveryConfig, TrialOptions, WebhookConfig, compatibility,
+};
 use crate::auth::MayJoin;
 use crate::limits::Rate;
 use crate::server::PublishRules;
+
+/// All settings of a node. They are fixed when it starts. [`Program`](crate::Program) reads them, and
+/// [`Node::start_full`](crate::node::Node::start_full) starts a node with them.
+///
+/// The key of a setting is the path of its field, either here or in `base`.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct FullConfig {
+    pub base: Config,
+    /// Whether a shutdown waits for Rust handlers and for the program's HTTP server.
+    pub drain_handlers: bool,
+    /// Has no effect. A rollback to 0.1.11 needs it.
+    pub compatibility: Option<String>,
+    /// Connection state recovery for all namespaces with replicated delivery.
+    pub recovery: Option<RecoveryConfig>,
+    pub metrics: MetricsConfig,
+    pub push: PushConfig,
+    pub auth: AuthConfig,
+    pub presence: PresenceConfig,
+    pub webhook: WebhookConfig,
+    pub publish: PublishConfig,
+    /// Set if a [`Program`](crate::Program) has read the settings.
+    pub(crate) reread: Option<Reread>,
+    pub(crate) given: Given,
+    /// Set for the command `dev`.
+    pub(crate) development: Option<Development>,
+}
 
 /// Reads the settings of a program again, at SIGHUP. It gets those with which the node has started.
 #[derive(Clone)]
@@ -35,12 +65,17 @@ impl fmt::Debug for Reread {
     }
 }
 
-/// The keys and sections that the user has set, also to their defaults.
+/// What the sources of the settings have said beyond their values.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct GivenKeys(pub(crate) BTreeSet<String>);
+pub(crate) struct Given {
+    /// The keys and sections that the user has set, also to their defaults.
+    pub(crate) keys: BTreeSet<String>,
+    /// The node logs these, because the log starts after the settings are read.
+    pub(super) warnings: Vec<String>,
+}
 
 /// Equal values are equal settings, wherever they come from.
-impl PartialEq for GivenKeys {
+impl PartialEq for Given {
     fn eq(&self, _other: &Self) -> bool {
         true
     }
@@ -69,33 +104,58 @@ impl Default for FullConfig {
     }
 }
 
+impl From<Config> for FullConfig {
+    fn from(base: Config) -> Self {
+        Self {
+            base,
+            drain_handlers: true,
+            compatibility: Some(compatibility::DEFAULT.to_owned()),
+            recovery: None,
+            metrics: MetricsConfig::default(),
+            push: PushConfig::default(),
+            auth: AuthConfig::default(),
+            presence: PresenceConfig::default(),
+            webhook: WebhookConfig::default(),
+            publish: PublishConfig::default(),
+            reread: None,
+            given: Given::default(),
+            development: None,
+        }
+    }
+}
+
 impl FullConfig {
-    /// Refuses settings that cannot work, like [`Config::check`].
+    /// Refuses settings that cannot work. A node calls this when it starts.
     pub fn check(&self) -> Result<(), ConfigError> {
         self.find_invalid_setting().map_err(SettingProblem::set_by_application)
+    }
+
+    /// Whether the node serves `auth.namespaces` without an application.
+    pub(crate) fn has_push_app(&self) -> bool {
+        self.base.apps.contains(&App::Push)
     }
 
     /// Only a node for development admits clients without a token, and only if nobody asked for one.
     pub(crate) fn are_tokens_optional(&self) -> bool {
         self.development.as_ref().is_some_and(|it| it.has_preset_namespaces)
             && self.auth.namespaces == ["*"]
-            && !self.has_push_app
+            && !self.has_push_app()
     }
 
     /// `None` if clients cannot publish.
     pub(crate) fn publish_rules(&self) -> Option<PublishRules> {
-        let rate = NonZeroUsize::new(self.publish_rate)?;
-        (!self.publish_events.is_empty()).then(|| PublishRules {
-            events: self.publish_events.clone(),
-            rooms: MayJoin(self.publish_rooms.iter().map(|room| room.as_str().into()).collect()),
-            keys: self.publish_keys.clone(),
+        let rate = NonZeroUsize::new(self.publish.rate)?;
+        (!self.publish.events.is_empty()).then(|| PublishRules {
+            events: self.publish.events.clone(),
+            rooms: MayJoin(self.publish.rooms.iter().map(|room| room.as_str().into()).collect()),
+            keys: self.publish.keys.clone(),
             rate: Rate::per_second(rate),
         })
     }
 
     pub(super) fn find_invalid_setting(&self) -> Result<(), SettingProblem> {
         let Self { base, push, auth, .. } = self;
-        super::compatibility::check(self.compatibility.as_deref())?;
+        compatibility::check(self.compatibility.as_deref())?;
         check_development(self)?;
         // First, because namespaces inherit these values.
         self.recovery.iter().try_for_each(|it| check_recovery_limits("recovery", it))?;
@@ -110,23 +170,25 @@ impl FullConfig {
             "cannot be combined with session.sources, because a token says what the session is";
         require(!auth.is_on() || !base.session.is_on(), "auth.namespaces", problem)?;
         let problem = "push needs auth.namespaces, which it serves; the HTTP API alone needs only push.address";
-        require(!self.has_push_app || auth.is_on(), "apps", problem)?;
+        require(!self.has_push_app() || auth.is_on(), "apps", problem)?;
         let problem = "push can be combined only with admin; beside another application, set only push.address";
         require(
-            !self.has_push_app || base.apps.iter().all(|app| *app == App::Admin),
+            !self.has_push_app()
+                || base.apps.iter().all(|app| matches!(app, App::Push | App::Admin)),
             "apps",
             problem,
         )?;
         let has_gateway = base.apps.contains(&App::Gateway);
         require(
-            self.placement.is_none() || has_gateway,
+            self.base.gateway.placement.is_none() || has_gateway,
             "gateway.placement",
             "needs the application gateway",
         )?;
-        let is_level = self.websocket_compression.is_none_or(|it| (1..=9).contains(&it.level));
+        let is_level =
+            self.base.engine.websocket_compression.is_none_or(|it| (1..=9).contains(&it.level));
         require(is_level, "engine.websocket_compression.level", "must be from 1 to 9")?;
         check_presence(self)?;
-        check_publish(&self.publish_events, &self.publish_rooms)?;
+        check_publish(&self.publish.events, &self.publish.rooms)?;
         super::guessable_secrets::check(self)?;
         SETTINGS.iter().try_for_each(|setting| {
             require((setting.is_valid)(self), setting.key, &format!("must be {}", setting.bounds))

@@ -33,7 +33,7 @@ impl FullConfig {
         let found = [
             (
                 "admin.token",
-                base.admin_options.token.iter().any(|it| is_sample(it.authorization().as_bytes())),
+                base.admin.token.iter().any(|it| is_sample(it.authorization().as_bytes())),
             ),
             ("admin_ui.password", is_sample(base.admin_ui.password.as_bytes())),
             ("auth.secrets", has(&self.auth.secrets)),
@@ -44,7 +44,7 @@ impl FullConfig {
             ("gateway.keys", has(&base.gateway.keys)),
             ("push.keys", self.push.keys.iter().any(|it| is_sample(it.key.as_bytes()))),
             ("session.secrets", has(&base.session.secrets)),
-            ("webhook.secrets", has(&self.webhook_secrets)),
+            ("webhook.secrets", has(&self.webhook.secrets)),
         ];
         let problem = "has a sample from the manual, which everybody can read; replace it by \
                        the output of `flotilla secret`";

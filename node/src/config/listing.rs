@@ -30,7 +30,7 @@ pub(super) fn all_keys() -> Vec<String> {
     let (mut off, mut on) = (FullConfig::default(), FullConfig::default());
     off.base.engine.http_compression = None;
     off.base.namespaces.insert("/".to_owned(), NamespaceConfig::default());
-    on.websocket_compression = Some(Default::default());
+    on.base.engine.websocket_compression = Some(Default::default());
     on.base.engine.cookie = Some(CookieConfig::default());
     on.base.engine.cors = Some(CorsConfig::default());
     let recovery = Some(RecoveryConfig::default());

@@ -1,16 +1,14 @@
 //! Checks the sections `[presence]` and `[webhook]`.
 
-use super::PresenceNotify;
 use super::setting_checks::{SettingProblem, require};
-use super::table::FullConfig;
+use super::{FullConfig, PresenceConfig, PresenceNotify, WebhookConfig};
 use crate::apps::webhook::{read_key, read_url};
 use crate::server::check_event;
 use crate::socketio::Payload;
 use crate::state::WATCH_ROOM;
 
 pub(super) fn check_presence(config: &FullConfig) -> Result<(), SettingProblem> {
-    let FullConfig { presence_rooms: rooms, presence_keys: keys, presence_notify: notify, .. } =
-        config;
+    let PresenceConfig { rooms, keys, notify, .. } = &config.presence;
     for room in rooms {
         let problem = format!("{room:?} must be a name, or a prefix with one * at its end");
         let is_pattern = !room.is_empty() && !room.strip_suffix('*').unwrap_or(room).contains('*');
@@ -24,7 +22,7 @@ pub(super) fn check_presence(config: &FullConfig) -> Result<(), SettingProblem> 
     let problem =
         "application needs workers or a hook in Rust; with apps = [\"push\"], use webhook";
     let is_for_application = *notify == Some(PresenceNotify::Application);
-    require(!is_for_application || !config.has_push_app, "presence.notify", problem)?;
+    require(!is_for_application || !config.has_push_app(), "presence.notify", problem)?;
     check_webhook(config)
 }
 
@@ -32,7 +30,7 @@ impl FullConfig {
     /// A setting that is probably a mistake, and why.
     pub(crate) fn presence_warning(&self) -> Option<(&'static str, &'static str)> {
         let has_template =
-            self.presence_rooms.iter().any(|it| it.contains('{') && it.contains('}'));
+            self.presence.rooms.iter().any(|it| it.contains('{') && it.contains('}'));
         let problem =
             "takes no templates, so braces are part of the name; write a prefix, as user:*";
         has_template.then_some(("presence.rooms", problem))
@@ -40,9 +38,8 @@ impl FullConfig {
 }
 
 fn check_webhook(config: &FullConfig) -> Result<(), SettingProblem> {
-    let FullConfig { webhook_url: url, webhook_secrets: secrets, webhook_events: events, .. } =
-        config;
-    let is_notified = config.presence_notify == Some(PresenceNotify::Webhook);
+    let WebhookConfig { url, secrets, events, .. } = &config.webhook;
+    let is_notified = config.presence.notify == Some(PresenceNotify::Webhook);
     let Some(url) = url else {
         require(!is_notified, "presence.notify", "webhook needs webhook.url")?;
         return require(events.is_empty(), "webhook.events", "needs webhook.url");
@@ -56,7 +53,7 @@ fn check_webhook(config: &FullConfig) -> Result<(), SettingProblem> {
                    `echo whsec_$(flotilla secret)` makes one";
     require(are_keys, "webhook.secrets", problem)?;
     let problem = "needs apps = [\"push\"]; an application hears its clients itself";
-    require(events.is_empty() || config.has_push_app, "webhook.events", problem)?;
+    require(events.is_empty() || config.has_push_app(), "webhook.events", problem)?;
     for name in events {
         let is_reserved = check_event(&Payload::event(name, "", Vec::new())).is_err();
         let is_own = ["join", "leave"].contains(&&**name) || name.starts_with("flotilla:");

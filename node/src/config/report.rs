@@ -3,23 +3,18 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
 use serde_json::Value;
 use tracing::warn;
 
+use super::full_config::Given;
 use super::listing::{self, Row};
 use super::places::{Override, Places, Source};
 use super::setting_checks::SettingProblem;
-use super::table::SETTINGS;
 use super::variables::Misspelt;
 use super::{App, Config, ConfigError, FullConfig, setting};
 use crate::net::Certificates;
-
-/// The warnings about the sources of the settings that were loaded last. The log starts later, and
-/// the closed `Config` cannot carry them to the node.
-static UNLOGGED: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// The settings as they were read, for the commands of the program. Its text is TOML: each key
 /// with its value and its source, without secrets.
@@ -81,11 +76,10 @@ impl SettingsReport {
         &self.notices
     }
 
-    /// Returns the settings. The next node that starts logs the warnings.
+    /// Returns the settings. The node that starts with them logs the warnings.
     pub fn into_config(mut self) -> FullConfig {
-        *UNLOGGED.lock().unwrap_or_else(PoisonError::into_inner) =
-            [self.warnings_of_sources(), self.notices].concat();
-        self.config.given.0 = self.given;
+        let warnings = [self.warnings_of_sources(), self.notices].concat();
+        self.config.given = Given { keys: self.given, warnings };
         self.config
     }
 
@@ -97,6 +91,7 @@ impl SettingsReport {
     pub(crate) fn changed_by(mut self, configure: impl Fn(&mut FullConfig)) -> Self {
         let before = listing::rows(&self.config);
         configure(&mut self.config);
+        self.config.base.list_admin_ui();
         for row in listing::rows(&self.config).iter().filter(|row| !before.contains(row)) {
             let (key, place) = (row.path.join("."), "the application".to_owned());
             self.given.insert(key.clone());
@@ -104,16 +99,6 @@ impl SettingsReport {
             self.places.add(Override { key, text: String::new(), place, source: Source::Flag });
         }
         self
-    }
-
-    /// Fails with `problem` at the first setting that would be lost if only `base` were used.
-    pub(crate) fn require_only_base(&self, problem: &str) -> Result<(), ConfigError> {
-        let base = FullConfig::from(self.config.base.clone());
-        let lost = SETTINGS.iter().find(|it| (it.listed)(&self.config) != (it.listed)(&base));
-        lost.map_or(Ok(()), |setting| {
-            let (key, problem) = (setting.key.to_owned(), problem.to_owned());
-            Err(self.places.error(SettingProblem { key, problem }))
-        })
     }
 
     fn line(&self, Row { path, value }: &Row) -> String {
@@ -182,11 +167,11 @@ fn value_warnings(config: &Config) -> impl Iterator<Item = (&'static str, &'stat
 
 /// Logs the warnings about the settings of a node that starts.
 pub(crate) fn log_warnings(config: &FullConfig) {
-    let of_sources = std::mem::take(&mut *UNLOGGED.lock().unwrap_or_else(PoisonError::into_inner));
+    let of_sources = config.given.warnings.iter().cloned();
     let of_values = value_warnings(&config.base);
     let of_values = of_values.map(|(key, problem)| format!("{key}: {problem}"));
     let of_keys = config.auth.key_file_warning().map(|problem| format!("auth.jwks: {problem}"));
-    for problem in of_sources.into_iter().chain(of_values).chain(of_keys) {
+    for problem in of_sources.chain(of_values).chain(of_keys) {
         warn!(%problem, "a setting is probably a mistake");
     }
 }

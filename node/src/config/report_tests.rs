@@ -186,7 +186,7 @@ fn later_source_decides_between_a_secret_and_its_file() {
     let path = files.write("secret", "of-the-file");
     let token = |settings: &str, keys: &[(&str, &str)]| {
         let report = read(&files.args(settings), keys)?;
-        Ok::<_, String>(report.config.base.admin_options.token.unwrap().authorization())
+        Ok::<_, String>(report.config.base.admin.token.unwrap().authorization())
     };
     let (direct, file) = (("admin.token", "direct"), ("admin.token_file", path.as_str()));
     assert_eq!(token("admin.token = 'direct'", &[file]).unwrap(), "Bearer of-the-file");
@@ -231,13 +231,10 @@ fn texts_that_look_like_numbers_stay_as_they_were_typed() {
 fn audience_is_a_list_only_in_brackets() {
     for typed in [r#"["web", "007"]"#, r#"'["web","007"]'"#] {
         let auth = config("auth.audience", typed).auth;
-        assert_eq!(
-            (auth.audience.unwrap(), auth.more_audiences),
-            ("web".into(), vec!["007".into()])
-        );
+        assert_eq!(auth.audience, ["web", "007"]);
     }
     let auth = config("auth.audience", "CN=a,O=b").auth;
-    assert_eq!((auth.audience.as_deref(), auth.more_audiences.len()), (Some("CN=a,O=b"), 0));
+    assert_eq!(auth.audience, ["CN=a,O=b"]);
 }
 
 #[test]
@@ -430,21 +427,6 @@ fn values_that_a_program_changes_have_it_as_their_source() {
     assert!(line("drain_delay").ends_with("FLOTILLA_DRAIN_DELAY"), "{text}");
 }
 
-#[test]
-fn each_setting_outside_of_the_base_is_noticed() {
-    assert!(report(&[("listen.keep_alive", "1s")]).require_only_base("is lost").is_ok());
-    for (key, text) in [
-        ("apps", "push"),
-        ("auth.secrets", SECRET),
-        ("push.max_connections", "7"),
-        ("raft.parcel_bytes", "0"),
-        ("engine.websocket_compression", "true"),
-    ] {
-        let error = report(&[(key, text)]).require_only_base("is lost").unwrap_err().to_string();
-        assert!(error.ends_with(&format!(": {key}: is lost")), "{error}");
-    }
-}
-
 /// A field that is not declared could not be set. The error of its struct names all fields.
 #[test]
 fn every_field_of_a_section_is_declared() {
@@ -471,7 +453,16 @@ fn every_field_of_a_section_is_declared() {
     let push = of("push.", fields::<PushConfig>(""));
     let mut auth = [fields::<AuthConfig>(""), fields::<AuthConfig>("claims.")].concat();
     auth.retain(|key| key != "claims");
-    let keys = [fields::<Config>(""), push, of("auth.", auth)].concat();
+    let keys = [
+        fields::<Config>(""),
+        push,
+        of("auth.", auth),
+        of("metrics.", fields::<super::MetricsConfig>("")),
+        of("presence.", fields::<super::PresenceConfig>("")),
+        of("webhook.", fields::<super::WebhookConfig>("")),
+        of("publish.", fields::<super::PublishConfig>("")),
+    ]
+    .concat();
     assert!(keys.len() > 90, "{keys:?}");
     for key in keys {
         assert!(setting::find(&key).is_some(), "{key} is not in config/table.rs");

@@ -1,26 +1,22 @@
 //! What the declaration of a setting says, and the macro that reads `config/table.rs`.
 //!
-//! A new setting is one declaration:
+//! A new setting is one field in the struct of its section, which has its default, and one row:
 //!
 //! ```text
 //! /// What it means, as the manual says it
-//! "section.max_wait" => max_wait: Duration = Duration::from_secs(5),
-//!     bounds = "at least `1s`", is_valid = |config| config.max_wait.as_secs() >= 1;
+//! "cluster.max_wait" => base.cluster.max_wait,
+//!     bounds = "up to `1h`", is_valid = |config| config.base.cluster.max_wait.as_secs() <= 3600;
 //! ```
 //!
-//! This gives [`FullConfig`] the field `max_wait` with its default. The key then works in the file,
-//! as a variable and with `--set`, and `flotilla settings` lists it. `config/manual_tests.rs` writes
-//! its row into docs/settings.md. The parts after the default set fields of [`Setting`].
-//!
-//! A declaration without a type names a field in the struct of a section, which has its default
-//! and reads it.
+//! The key then works in the file, as a variable and with `--set`, and `flotilla settings` lists it.
+//! `config/manual_tests.rs` writes its row into docs/settings.md. The parts after the field's path
+//! set fields of [`Setting`].
 
 use serde_json::Value as Json;
 
-use super::table::{FullConfig, SETTINGS};
-use super::values::{ReadResult, SettingValue};
-
-type Read = fn(&mut FullConfig, &figment::value::Value) -> ReadResult<()>;
+use super::FullConfig;
+use super::table::SETTINGS;
+use super::values::SettingValue;
 
 #[cfg_attr(not(test), expect(dead_code, reason = "a test writes the manual from some fields"))]
 pub(super) struct Setting {
@@ -39,8 +35,6 @@ pub(super) struct Setting {
     pub(super) is_secret: bool,
     /// The value in effect.
     pub(super) listed: fn(&FullConfig) -> Json,
-    /// `None` if the struct of the section reads the key.
-    pub(super) read: Option<Read>,
 }
 
 impl Setting {
@@ -61,47 +55,17 @@ impl Setting {
             is_list: T::IS_LIST,
             is_secret: T::IS_SECRET,
             listed,
-            read: None,
         }
     }
 }
 
-/// Defines [`FullConfig`] and [`SETTINGS`].
+/// Defines [`SETTINGS`].
 macro_rules! settings {
     ($(
         $(#[doc = $meaning:literal])+
-        $key:literal => $field:ident $(.$inner:ident)* $(: $type:ty = $default:expr)?
+        $key:literal => $field:ident $(.$inner:ident)*
         $(, $property:ident = $value:expr)*;
     )*) => {
-        /// All settings of a node. They are fixed when it starts.
-        /// [`Program`](crate::Program) reads them, and
-        /// [`Node::start_full`](crate::node::Node::start_full) starts a node with them.
-        #[derive(Clone, Debug, PartialEq)]
-        #[non_exhaustive]
-        pub struct FullConfig {
-            pub base: Config,
-            /// Whether `apps` has `push`: the node serves `auth.namespaces` without an application.
-            pub has_push_app: bool,
-            pub push: PushConfig,
-            pub auth: AuthConfig,
-            $($(
-                #[doc = concat!("The setting `", $key, "`.")]
-                pub $field: $type,
-            )?)*
-            /// Set if a [`Program`](crate::Program) has read the settings.
-            pub(crate) reread: Option<Reread>,
-            pub(crate) given: super::full_config::GivenKeys,
-            /// Set for the command `dev`.
-            pub(crate) development: Option<super::Development>,
-        }
-
-        impl From<Config> for FullConfig {
-            fn from(base: Config) -> Self {
-                let (push, auth, given) = Default::default();
-                Self { base, has_push_app: false, push, auth, given, reread: None, development: None, $($($field: $default,)?)* }
-            }
-        }
-
         pub(super) static SETTINGS: std::sync::LazyLock<Vec<Setting>> =
             std::sync::LazyLock::new(|| vec![$({
                 #[allow(unused_mut, reason = "many declarations have no further part")]
@@ -111,7 +75,6 @@ macro_rules! settings {
                     |config| &config.$field$(.$inner)*,
                     |config| config.$field$(.$inner)*.listed(),
                 );
-                $(setting.read = Some(|config, value| assign::<$type>(&mut config.$field, value));)?
                 $(setting.$property = $value;)*
                 setting
             }),*]);

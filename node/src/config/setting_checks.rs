@@ -68,12 +68,6 @@ pub(super) fn check_recovery_limits(
 }
 
 impl Config {
-    /// Refuses settings that cannot work. [`load`](Self::load) calls the same checks. For settings
-    /// that an application creates, the node calls this function when it starts.
-    pub fn check(&self) -> Result<(), ConfigError> {
-        self.find_invalid_setting().map_err(SettingProblem::set_by_application)
-    }
-
     /// Returns how streams are encrypted: those between nodes, and those of clients. `None` if
     /// they are not. This reads the certificates.
     pub(crate) fn encryption(&self) -> Result<(Option<NodeTls>, Option<ClientTls>), ConfigError> {
@@ -81,7 +75,7 @@ impl Config {
     }
 
     fn read_encryption(&self) -> Result<(Option<NodeTls>, Option<ClientTls>), SettingProblem> {
-        let clients = self.listen_options.tls.as_ref().map(ClientTls::new).transpose()?;
+        let clients = self.listen.tls.as_ref().map(ClientTls::new).transpose()?;
         Ok((self.cluster.encryption()?, clients))
     }
 
@@ -113,7 +107,8 @@ impl Config {
         admin_ui.map_err(|e| invalid(format!("admin_ui.{}", e.key), e.reason.to_owned()))?;
         let gateway = self.gateway.check();
         gateway.map_err(|e| invalid(format!("gateway.{}", e.key), e.reason.to_owned()))?;
-        let fits_gateway = |app: &App| matches!(app, App::Gateway | App::Admin);
+        // `push` has a message of its own.
+        let fits_gateway = |app: &App| matches!(app, App::Gateway | App::Admin | App::Push);
         require(
             !self.apps.contains(&App::Gateway) || self.apps.iter().all(fits_gateway),
             "apps",
@@ -182,10 +177,10 @@ impl Config {
         require(self.drain_delay <= LONGEST_WAIT, "drain_delay", "must not exceed a day")?;
         require_wait(self.drain_timeout, "drain_timeout")?;
         self.check_rates()?;
-        require_wait(self.listen_options.keep_alive, "listen.keep_alive")?;
-        let is_empty = self.admin_options.token.as_ref().is_some_and(AdminToken::is_empty);
+        require_wait(self.listen.keep_alive, "listen.keep_alive")?;
+        let is_empty = self.admin.token.as_ref().is_some_and(AdminToken::is_empty);
         require(!is_empty, "admin.token", "is empty; give it a value, or remove it")?;
-        let is_token = self.admin_options.token.as_ref().is_none_or(AdminToken::is_usable);
+        let is_token = self.admin.token.as_ref().is_none_or(AdminToken::is_usable);
         let problem = "must be 16 to 256 letters, digits or other characters of ASCII, no spaces";
         require(is_token, "admin.token", problem)?;
         // With port 0, the system chooses a different port for each address.

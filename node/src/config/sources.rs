@@ -7,19 +7,18 @@ use figment::Figment;
 use figment::error::Kind;
 use figment::providers::{Format, Toml};
 use figment::value::{Dict, Value};
+use serde::de::DeserializeOwned;
 
+use super::FullConfig;
 use super::places::{Override, Places, Source};
 use super::report::SettingsReport;
 use super::setting_checks::SettingProblem;
 use super::settings_file::SettingsFile;
-use super::table::{FullConfig, SETTINGS};
-use super::values::ReadResult;
 use super::{
     Args, ConfigError, addresses, asked_command, error_texts, secrets, setting, spelling, variables,
 };
-use crate::adapter::OutboxLimits;
-
-type Read = dyn Fn(&mut FullConfig, &Value) -> ReadResult<()>;
+use crate::adapter::{OutboxLimits, RecoveryConfig};
+use crate::engineio::switch;
 
 /// Who reads the settings.
 #[derive(Clone, Copy, PartialEq)]
@@ -153,7 +152,7 @@ pub(super) fn merge_with(
 
     // Alone first, so that an error names the key in `[recovery]`, and not an inherited one.
     if let Some(recovery) = settings.find_ref("recovery") {
-        convert(Value::from(Dict::from([("recovery".to_owned(), recovery.clone())])), &places)?;
+        read_recovery(recovery.clone(), &places)?;
     }
     inherit_recovery(&mut settings, &mut places);
 
@@ -220,34 +219,37 @@ fn refuse_unknown_keys(prefix: &str, section: &Value) -> Result<(), SettingProbl
     Ok(())
 }
 
-fn convert(mut settings: Value, places: &Places) -> Result<FullConfig, ConfigError> {
+/// Each section is read whole, by its struct.
+fn convert(settings: Value, places: &Places) -> Result<FullConfig, ConfigError> {
     let mut config = FullConfig::default();
-    let mut read = |key, given: Option<Value>, read: &Read| {
-        let Some(given) = given else { return Ok(()) };
-        spelling::read(key, given, |key| places.text_of(key), |given| read(&mut config, given))
-            .map_err(|error| places.explain(&error))
-    };
-    // The structs of the sections would refuse these keys.
-    let alone = SETTINGS.iter().filter_map(|setting| Some((setting.key, setting.read?)));
-    let alone: Vec<_> = alone.map(|(key, read)| (key, take(&mut settings, key), read)).collect();
-    let [push, auth] = ["push", "auth"].map(|key| take(&mut settings, key));
-    if let Value::Dict(_, sections) = &mut settings {
-        // A section may have only such keys, and no struct.
-        let is_used_up = |value: &Value| value.as_dict().is_some_and(|keys| keys.is_empty());
-        sections.retain(|name, value| !is_used_up(value) || setting::find(name).is_some());
+    let mut base = Dict::new();
+    for (key, given) in settings.into_dict().unwrap_or_default() {
+        match key.as_str() {
+            "drain_handlers" => config.drain_handlers = read(&key, given, places)?,
+            "compatibility" => config.compatibility = read(&key, given, places)?,
+            "recovery" => config.recovery = read_recovery(given, places)?,
+            "metrics" => config.metrics = read(&key, given, places)?,
+            "push" => config.push = read(&key, given, places)?,
+            "auth" => config.auth = read(&key, given, places)?,
+            "presence" => config.presence = read(&key, given, places)?,
+            "webhook" => config.webhook = read(&key, given, places)?,
+            "publish" => config.publish = read(&key, given, places)?,
+            _ => drop(base.insert(key, given)),
+        }
     }
-    read("", Some(settings), &|it, given| Ok(given.deserialize().map(|base| it.base = base)?))?;
-    read("push", push, &|it, given| Ok(given.deserialize().map(|push| it.push = push)?))?;
-    read("auth", auth, &|it, given| Ok(given.deserialize().map(|auth| it.auth = auth)?))?;
-    alone.into_iter().try_for_each(|(key, given, reader)| read(key, given, &reader))?;
+    config.base = read("", base.into(), places)?;
+    config.base.list_admin_ui();
     Ok(config)
 }
 
-fn take(settings: &mut Value, key: &str) -> Option<Value> {
-    let mut sections = key.split('.');
-    let name = sections.next_back()?;
-    let Value::Dict(_, entries) = spelling::find(settings, sections)? else { return None };
-    entries.remove(name)
+fn read<T: DeserializeOwned>(key: &str, given: Value, places: &Places) -> Result<T, ConfigError> {
+    spelling::read(key, given, |key| places.text_of(key), |given| Ok(given.deserialize()?))
+        .map_err(|error| places.explain(&error))
+}
+
+fn read_recovery(given: Value, places: &Places) -> Result<Option<RecoveryConfig>, ConfigError> {
+    spelling::read("recovery", given, |key| places.text_of(key), |given| Ok(switch(given)?))
+        .map_err(|error| places.explain(&error))
 }
 
 fn collect_keys(prefix: &str, value: &Value, keys: &mut BTreeSet<String>) {

@@ -5,7 +5,6 @@ use figment::error::Kind;
 use figment::providers::{Format, Toml};
 use figment::value::{Dict, Num, Value};
 
-use super::values::ReadResult;
 use super::{error_texts, setting};
 
 /// Converts the text of a variable, a flag or a secret's file to the value that the key needs: a
@@ -110,14 +109,18 @@ fn unquoted(text: &str) -> &str {
 /// Passes the value of `key` to `convert`, after [`normalize`]. The key `""` is the top level. If a
 /// setting refuses a string, tries again with the result of [`coerce`]. If it needs one, tries again
 /// with the text that `typed` has for the key, so that `007` keeps its zeros.
-pub(super) fn read<'t>(
+pub(super) fn read<'t, T>(
     key: &str,
     mut given: Value,
     typed: impl Fn(&str) -> Option<&'t str>,
-    mut convert: impl FnMut(&Value) -> ReadResult<()>,
-) -> ReadResult<()> {
+    convert: impl Fn(&Value) -> Result<T, Box<Error>>,
+) -> Result<T, Box<Error>> {
     let mut replaced: Option<Box<Error>> = None;
-    while let Err(mut error) = convert(&given) {
+    loop {
+        let mut error = match convert(&given) {
+            Ok(converted) => return Ok(converted),
+            Err(error) => error,
+        };
         let value = find(&mut given, error.path.iter().map(String::as_str));
         error.path.splice(..0, key.split_terminator('.').map(str::to_owned));
         // The coerced value is refused too. The first error shows what was typed.
@@ -135,7 +138,6 @@ pub(super) fn read<'t>(
         *value = coerced;
         replaced = Some(error);
     }
-    Ok(())
 }
 
 /// Removes spaces around texts, except in `secrets` and `admin_ui.password`. Makes numbers

@@ -2,23 +2,15 @@
 
 use std::time::Duration;
 
-use serde::Deserialize;
 use serde_json::Value;
 
-use super::compatibility;
-use super::full_config::Reread;
 use super::setting::{Setting, settings};
-use super::values::{ReadResult, SettingValue, assign, assign_texts, listed_texts};
-use super::{
-    App, AuthConfig, CompressionConfig, Config, Placement, PresenceNotify, PushConfig,
-    RecoveryConfig, TrustProxy,
-};
-use crate::raft::DEFAULT_PARCEL_BYTES;
-use crate::server::{DEFAULT_TOTAL_BYTES, Secret};
+use super::values::SettingValue;
+use super::{App, Config, FullConfig, compatibility};
 
 settings! {
     /// [Built-in applications](#built-in-applications) to run
-    "apps" => base.apps, read = Some(read_apps), listed = list_apps;
+    "apps" => base.apps, listed = list_apps;
     /// Directory for the log, the snapshots and `addresses.json`. Each node needs its own
     "data_dir" => base.data_dir;
     /// Time for load balancers to notice that [the node stops](deploy.md#stopping-a-node)
@@ -29,9 +21,9 @@ settings! {
     /// `drain_timeout`
     "drain_rate" => base.drain_rate, bounds = "1 to 1000000";
     /// A shutdown waits for [Rust handlers and your HTTP server](server-api/axum.md#shutdown)
-    "drain_handlers" => drain_handlers: bool = true;
+    "drain_handlers" => drain_handlers;
     /// Has no effect. [A rollback to 0.1.11](upgrading.md#compatibility) needs it
-    "compatibility" => compatibility: Option<String> = Some(compatibility::DEFAULT.to_owned()),
+    "compatibility" => compatibility,
         bounds = "a version from `0.1.9` on",
         listed = |config| compatibility::listed(config.compatibility.as_deref()).into();
 
@@ -49,25 +41,22 @@ settings! {
     "listen.address" => base.listen.address, port = Some(3001);
     /// How long an HTTP connection may be idle. [Longer than at the load
     /// balancer](balancer.md#idle-connections)
-    "listen.keep_alive" => base.listen_options.keep_alive,
-        bounds = "up to 1 day",
-        read = Some(|config, value| assign(&mut config.base.listen_options.keep_alive, value));
+    "listen.keep_alive" => base.listen.keep_alive,
+        bounds = "up to 1 day";
     /// Addresses or networks of proxies that must send the [PROXY protocol](#proxy-protocol), or
     /// `true` for everybody
-    "listen.proxy_protocol" => proxy_protocol: TrustProxy = TrustProxy::Nobody;
+    "listen.proxy_protocol" => base.listen.proxy_protocol;
     /// Files in PEM for [TLS with clients](encryption.md#tls-for-clients). Without them, clients
     /// use `http` and `ws`
-    "listen.tls" => base.listen_options.tls,
-        bounds = "both or none",
-        read = Some(|config, value| assign(&mut config.base.listen_options.tls, value));
+    "listen.tls" => base.listen.tls,
+        bounds = "both or none";
 
     /// Address for metrics and probes. Keep it private
     "admin.address" => base.admin.address, bounds = "not `listen.address`", port = Some(4001);
     /// Needed for requests that [change something](encryption.md#who-may-use-the-admin-port) at the
     /// admin port
-    "admin.token" => base.admin_options.token,
-        bounds = "16 to 256 printable ASCII characters, no spaces",
-        read = Some(|config, value| assign(&mut config.base.admin_options.token, value));
+    "admin.token" => base.admin.token,
+        bounds = "16 to 256 printable ASCII characters, no spaces";
 
     /// New connections that the node accepts in a second: [rates](#rate-limiting)
     "limits.connection_rate" => base.limits.connection_rate, bounds = "1 to 1000000";
@@ -94,26 +83,26 @@ settings! {
         bounds = "`1s` to `1h`; at least twice `raft.election_timeout_max`";
     /// A silent node is declared dead this much later, so that a short stall costs no client. Relays
     /// last as long. The same on every node
-    "cluster.stall_grace" => stall_grace: Duration = Duration::from_secs(2),
+    "cluster.stall_grace" => base.cluster.stall_grace,
         bounds = "up to `1h`",
-        is_valid = |config| config.stall_grace <= Duration::from_secs(3600);
+        is_valid = |config| config.base.cluster.stall_grace <= Duration::from_secs(3600);
     /// A node that [reaches no majority](guarantees.md#a-node-is-unhealthy) of the voters for this long
     /// closes its connections
-    "cluster.isolation_timeout" => isolation_timeout: Option<Duration> = Some(Duration::from_secs(30)),
+    "cluster.isolation_timeout" => base.cluster.isolation_timeout,
         bounds = "`1s` to 1 day, or `never`",
-        is_valid = |config| config.isolation_timeout.is_none_or(|it| (1..=86_400).contains(&it.as_secs()));
+        is_valid = |config| config.base.cluster.isolation_timeout.is_none_or(|it| (1..=86_400).contains(&it.as_secs()));
     /// The cluster [moves clients](deploy.md#rebalancing) when its nodes have had uneven numbers of
     /// connections for this long. The same on every node
-    "cluster.rebalance_after" => rebalance_after: Option<Duration> = None,
+    "cluster.rebalance_after" => base.cluster.rebalance_after,
         bounds = "`1s` to 1 day",
         default = "never",
-        is_valid = |config| config.rebalance_after.is_none_or(|it| (1..=86_400).contains(&it.as_secs()));
+        is_valid = |config| config.base.cluster.rebalance_after.is_none_or(|it| (1..=86_400).contains(&it.as_secs()));
     /// Only if `cluster.stall_grace` is `0s`: a relayed connection outlasts this silence of its owner,
     /// but at most `cluster.lease`
-    "cluster.relay_timeout" => relay_timeout: Option<Duration> = None,
+    "cluster.relay_timeout" => base.cluster.relay_timeout,
         bounds = "`2s` to `8s`",
         default = "1 to 1.5 s",
-        is_valid = |config| config.relay_timeout.is_none_or(|it| (2000..=8000).contains(&it.as_millis()));
+        is_valid = |config| config.base.cluster.relay_timeout.is_none_or(|it| (2000..=8000).contains(&it.as_millis()));
     /// Highest [feature level](upgrading.md#feature-levels) that the node agrees to
     "cluster.max_feature_level" => base.cluster.max_feature_level,
         bounds = "from 10",
@@ -163,7 +152,7 @@ settings! {
     /// From five nodes on, large batches of emits bypass the leader as
     /// [parcels](guarantees.md#parcels). A lower value makes more batches do so. `0`: never. `1`:
     /// always
-    "raft.parcel_bytes" => parcel_bytes: usize = DEFAULT_PARCEL_BYTES;
+    "raft.parcel_bytes" => base.raft.parcel_bytes;
     /// A change that is not committed in this time fails: `NoQuorum` if it was never sent, else
     /// `Timeout`. [Large packets](guarantees.md#slow-links-and-large-packets) extend it
     "raft.propose_timeout" => base.raft.propose_timeout, bounds = "`100ms` to `1h`";
@@ -207,7 +196,7 @@ settings! {
     /// [Compress](#compression) polling responses
     "engine.http_compression" => base.engine.http_compression;
     /// [Compress](#compression) WebSocket messages
-    "engine.websocket_compression" => websocket_compression: Option<CompressionConfig> = None;
+    "engine.websocket_compression" => base.engine.websocket_compression;
     /// Proxies whose `X-Forwarded-…` headers the node trusts:
     /// [balancer.md](balancer.md#client-addresses)
     "engine.trust_proxy" => base.engine.trust_proxy;
@@ -240,9 +229,9 @@ settings! {
     /// Largest size of a session as JSON. Larger writes fail. Applies without `session.sources` too
     "session.max_bytes" => base.session.max_bytes, bounds = "64 to 8388608";
     /// [Memory for all sessions](#memory-for-sessions) of the cluster, on each node
-    "session.max_total_bytes" => max_session_total_bytes: u64 = DEFAULT_TOTAL_BYTES,
+    "session.max_total_bytes" => base.session.max_total_bytes,
         bounds = "at least 1048576",
-        is_valid = |config| config.max_session_total_bytes >= 1 << 20;
+        is_valid = |config| config.base.session.max_total_bytes >= 1 << 20;
     /// For the source `auth`: field of the client's `auth` option
     "session.auth_field" => base.session.auth_field;
     /// For the source `query`: parameter with the token, or with a whole cookie header
@@ -268,7 +257,7 @@ settings! {
 
     /// [Connection state recovery](recovery.md) for all namespaces with replicated delivery: a
     /// table, or `true` for its defaults
-    "recovery" => recovery: Option<RecoveryConfig> = None;
+    "recovery" => recovery;
     /// A table for each namespace, such as `[namespaces."/chat"]`. Its `delivery` is the [order of
     /// delivery](guarantees.md): `replicated` by default, or `direct`. Its `recovery` is for
     /// [this namespace alone](recovery.md#single-namespaces)
@@ -281,10 +270,10 @@ settings! {
 
     /// Event names that get [series of their own](metrics.md#events). All others share the label
     /// `other`
-    "metrics.events" => metrics_events: Vec<String> = Vec::new(),
+    "metrics.events" => metrics.events,
         bounds = "up to 100 names of 1 to 99 bytes, and not `other`",
-        is_valid = |config| config.metrics_events.len() <= 100
-            && config.metrics_events.iter().all(|it| (1..100).contains(&it.len()) && it != "other");
+        is_valid = |config| config.metrics.events.len() <= 100
+            && config.metrics.events.iter().all(|it| (1..100).contains(&it.len()) && it != "other");
 
     /// For the application `admin`: name with which admins [log in](encryption.md#admin-ui)
     "admin_ui.username" => base.admin_ui.username;
@@ -297,8 +286,7 @@ settings! {
     /// Directory of the page: `ui/dist` of the npm package `@socket.io/admin-ui`
     "admin_ui.dir" => base.admin_ui.dir, default = "the page in the program";
     /// `true` adds the application `admin` to `apps`, and keeps the others
-    "admin_ui.enabled" => has_push_app, // A field of the same type: `apps` has the value.
-        read = Some(read_admin_ui_switch),
+    "admin_ui.enabled" => base.admin_ui.enabled,
         listed = |config| config.base.apps.contains(&App::Admin).into();
 
     /// For the application `gateway`: address for [workers](workers.md#nodes-for-workers)
@@ -328,12 +316,12 @@ settings! {
     /// Largest `socket.data` that is kept for the next worker. Beyond it, the worker gets a warning
     "gateway.max_data_bytes" => base.gateway.max_data_bytes, bounds = "at least 1";
     /// Which clients [must have the same worker](worker-placement.md). The same on every node
-    "gateway.placement" => placement: Option<Placement> = None,
+    "gateway.placement" => base.gateway.placement,
         bounds = "`single`, `namespace`, `query:NAME` or `cookie:NAME`";
     /// The application runs as [one process](production.md#an-application-for-one-process). Its shutdown does not wait for sleeping clients, and a second worker causes a warning
-    "gateway.one_process" => one_process: bool = false;
+    "gateway.one_process" => base.gateway.one_process;
     /// Give new clients to the [workers of this node](workers.md), if it has any
-    "gateway.prefer_own_workers" => prefer_own_workers: Option<bool> = None,
+    "gateway.prefer_own_workers" => base.gateway.prefer_own_workers,
         default = "`true` with direct delivery; otherwise [while the load is even](workers.md)";
 
     /// Address of the [HTTP API for backends](push.md)
@@ -367,15 +355,9 @@ settings! {
     /// replace the keys
     "auth.jwks_allow_plain" => auth.jwks_allow_plain;
     /// The `iss` that each token must have, or a list of the allowed ones
-    "auth.issuer" => auth.issuer,
-        read = Some(|it, value| assign_texts(&mut it.auth.issuer, &mut it.auth.more_issuers, value)),
-        listed = |it| listed_texts(it.auth.issuer.as_deref(), &it.auth.more_issuers);
+    "auth.issuer" => auth.issuer, is_list = false, listed = |it| text_or_list(&it.auth.issuer);
     /// The audience that each token must have, or a list of the allowed ones
-    "auth.audience" => auth.audience,
-        read = Some(|it, value| {
-            assign_texts(&mut it.auth.audience, &mut it.auth.more_audiences, value)
-        }),
-        listed = |it| listed_texts(it.auth.audience.as_deref(), &it.auth.more_audiences);
+    "auth.audience" => auth.audience, is_list = false, listed = |it| text_or_list(&it.auth.audience);
     /// Values that each token must have, as `claim=value`. Several values for one claim are
     /// alternatives
     "auth.required_claims" => auth.required_claims;
@@ -409,82 +391,54 @@ settings! {
     "auth.claims.login" => auth.claims.login, default = "none", bounds = "needs `auth.max_lifetime`";
 
     /// Rooms with [presence](presence.md), in all namespaces: names, and prefixes that end in `*`
-    "presence.rooms" => presence_rooms: Vec<String> = Vec::new();
+    "presence.rooms" => presence.rooms;
     /// Session keys that watchers and `members` show as `info`
-    "presence.keys" => presence_keys: Vec<String> = Vec::new();
+    "presence.keys" => presence.keys;
     /// How long a user stays a member after a socket has ended
-    "presence.grace" => presence_grace: Duration = Duration::from_secs(10),
+    "presence.grace" => presence.grace,
         bounds = "up to `1h`",
-        is_valid = |config| config.presence_grace.as_secs_f64() <= 3600.0;
+        is_valid = |config| config.presence.grace.as_secs_f64() <= 3600.0;
     /// Who receives `joined` and `left`: `webhook` or `application`
-    "presence.notify" => presence_notify: Option<PresenceNotify> = None, default = "nobody";
+    "presence.notify" => presence.notify, default = "nobody";
 
     /// The backend's URL for [webhooks](webhooks.md): presence and the events of clients
-    "webhook.url" => webhook_url: Option<String> = None,
-        listed = |config| config.webhook_url.as_deref().map(without_credentials).into();
+    "webhook.url" => webhook.url,
+        listed = |config| config.webhook.url.as_deref().map(without_credentials).into();
     /// Secrets of Standard Webhooks. Each one signs every request
-    "webhook.secrets" => webhook_secrets: Vec<Secret> = Vec::new(),
+    "webhook.secrets" => webhook.secrets,
         bounds = "`whsec_` and at least 24 bytes in base64";
     /// Events of clients that go to the backend
-    "webhook.events" => webhook_events: Vec<String> = Vec::new(),
+    "webhook.events" => webhook.events,
         bounds = "needs the application `push`";
     /// Time for the backend's response to one request. Also for a handler of presence
-    "webhook.timeout" => webhook_timeout: Duration = Duration::from_secs(10),
+    "webhook.timeout" => webhook.timeout,
         bounds = "`100ms` to `10m`",
-        is_valid = |config| (100..=600_000).contains(&config.webhook_timeout.as_millis());
+        is_valid = |config| (100..=600_000).contains(&config.webhook.timeout.as_millis());
     /// Requests for events of clients that this node has open at once
-    "webhook.max_requests" => webhook_max_requests: usize = 32,
+    "webhook.max_requests" => webhook.max_requests,
         bounds = "1 to 10000",
-        is_valid = |config| (1..=10_000).contains(&config.webhook_max_requests);
+        is_valid = |config| (1..=10_000).contains(&config.webhook.max_requests);
 
     /// [Events that clients may send to each other](client-events.md). Empty: off
-    "publish.events" => publish_events: Vec<String> = Vec::new(), bounds = "needs `publish.rooms`";
+    "publish.events" => publish.events, bounds = "needs `publish.rooms`";
     /// Rooms whose members may publish, in all namespaces: names, and prefixes that end in `*`
-    "publish.rooms" => publish_rooms: Vec<String> = Vec::new();
+    "publish.rooms" => publish.rooms;
     /// Keys of the sender's session that recipients get as `info`
-    "publish.keys" => publish_keys: Vec<String> = Vec::new();
+    "publish.keys" => publish.keys;
     /// Events that one socket may publish in a second
-    "publish.rate" => publish_rate: usize = 30,
+    "publish.rate" => publish.rate,
         bounds = "1 to 1000",
-        is_valid = |config| (1..=1000).contains(&config.publish_rate);
-}
-
-/// Reads `apps`. An application that [`App`] does not have gets a field of its own.
-fn read_apps(config: &mut FullConfig, given: &figment::value::Value) -> ReadResult<()> {
-    #[derive(Deserialize)]
-    #[serde(rename_all = "kebab-case")]
-    enum Name {
-        Relay,
-        Admin,
-        Conformance,
-        EngineEcho,
-        Gateway,
-        Push,
-    }
-    let apps = &mut config.base.apps;
-    for name in given.deserialize::<Vec<Name>>()? {
-        match name {
-            Name::Relay => apps.push(App::Relay),
-            Name::Admin => apps.push(App::Admin),
-            Name::Conformance => apps.push(App::Conformance),
-            Name::EngineEcho => apps.push(App::EngineEcho),
-            Name::Gateway => apps.push(App::Gateway),
-            Name::Push => config.has_push_app = true,
-        }
-    }
-    Ok(())
-}
-
-fn read_admin_ui_switch(config: &mut FullConfig, given: &figment::value::Value) -> ReadResult<()> {
-    if bool::read(given)? && !config.base.apps.contains(&App::Admin) {
-        config.base.apps.push(App::Admin);
-    }
-    Ok(())
+        is_valid = |config| (1..=1000).contains(&config.publish.rate);
 }
 
 fn list_apps(config: &FullConfig) -> Value {
-    let push = config.has_push_app.then(|| "push".into());
-    config.base.apps.iter().map(App::listed).chain(push).collect()
+    let mut apps = config.base.apps.clone();
+    apps.sort_by_key(|app| *app == App::Push);
+    apps.listed()
+}
+
+fn text_or_list(texts: &[String]) -> Value {
+    if texts.len() > 1 { texts.into() } else { texts.first().cloned().into() }
 }
 
 fn list_raft_threads(config: &FullConfig) -> Value {

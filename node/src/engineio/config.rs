@@ -52,6 +52,9 @@ pub struct EngineConfig {
     /// The proxies whose statements about their clients the server trusts: the address, and
     /// whether the client uses TLS.
     pub trust_proxy: TrustProxy,
+    /// Accepts `permessage-deflate` from clients that offer it.
+    #[serde(deserialize_with = "switch")]
+    pub websocket_compression: Option<CompressionConfig>,
 }
 
 impl Default for EngineConfig {
@@ -72,6 +75,7 @@ impl Default for EngineConfig {
             cookie: None,
             http_compression: Some(CompressionConfig::default()),
             trust_proxy: TrustProxy::default(),
+            websocket_compression: None,
         }
     }
 }

@@ -12,7 +12,6 @@ use crate::apps::gateway::{Gateway, NodeDetails};
 use crate::apps::presence::{self, PresenceNotify, PresenceSettings};
 use crate::apps::webhook::Webhook;
 use crate::apps::{admin_ui, api, conformance, push, relay};
-use crate::auth::Tokens;
 use crate::config::{App, Config, FullConfig};
 use crate::net::ClientTls;
 use crate::server::Io;
@@ -38,29 +37,23 @@ pub(super) fn register(io: &Io, config: &Config, addresses: &Addresses) {
     }
 }
 
-/// Makes the namespaces of `auth.namespaces` ask for a token. The application `push` serves them.
+/// Keeps the keys of tokens current, and lets the application `push` serve `auth.namespaces`.
 /// Returns the sender of their events, if these go to the webhook.
-pub(super) fn require_tokens(
+pub(super) fn serve_tokens(
     io: &Io,
     config: &FullConfig,
     webhook: Option<Arc<Webhook>>,
 ) -> Option<Arc<push::ClientEvents>> {
-    if !config.auth.is_on() {
-        return None;
-    }
+    let tokens = io.tokens()?.clone();
     for (key, problem) in config.auth.warnings() {
         warn!(problem = %format_args!("{key}: {problem}"), "a setting is probably a mistake");
     }
-    let tokens = Tokens::new(config.auth.clone(), config.base.apps.contains(&App::Admin));
-    let tokens = tokens.with_clock(io.cluster().raft().calendar());
-    let tokens = Arc::new(tokens.optional(config.are_tokens_optional()));
-    io.require_tokens(tokens.clone());
     let (names, limits) =
-        (&config.webhook_events, (config.webhook_timeout, config.webhook_max_requests));
+        (&config.webhook.events, (config.webhook.timeout, config.webhook.max_requests));
     let events = webhook
         .filter(|_| !names.is_empty())
         .map(|it| Arc::new(push::ClientEvents::new(io, it, names, limits, &config.push)));
-    if config.has_push_app {
+    if config.has_push_app() {
         push::serve_clients(io, &tokens, events.as_ref());
     }
     let cluster = io.cluster().clone();
@@ -71,7 +64,7 @@ pub(super) fn require_tokens(
 }
 
 pub(super) fn webhook(config: &FullConfig, io: &Io) -> Option<Arc<Webhook>> {
-    let webhook = Webhook::new(config.webhook_url.as_deref()?, &config.webhook_secrets)?;
+    let webhook = Webhook::new(config.webhook.url.as_deref()?, &config.webhook.secrets)?;
     Some(Arc::new(webhook.with_clock(io.cluster().raft().calendar())))
 }
 
@@ -81,7 +74,7 @@ pub(super) fn start_presence(
     webhook: Option<Arc<Webhook>>,
     gateway: Option<Arc<Gateway>>,
 ) {
-    if io.presence_hook().is_some() && config.presence_notify != Some(PresenceNotify::Application) {
+    if io.presence_hook().is_some() && config.presence.notify != Some(PresenceNotify::Application) {
         warn!("the hook for presence is not called; set presence.notify to application");
     }
     if let Some((key, problem)) = config.presence_warning() {
@@ -89,10 +82,10 @@ pub(super) fn start_presence(
     }
     let settings = PresenceSettings {
         rooms: io.cluster().presence_rooms().cloned().unwrap_or_default(),
-        keys: config.presence_keys.as_slice().into(),
-        grace: config.presence_grace,
-        notify: config.presence_notify,
-        timeout: config.webhook_timeout,
+        keys: config.presence.keys.as_slice().into(),
+        grace: config.presence.grace,
+        notify: config.presence.notify,
+        timeout: config.webhook.timeout,
         webhook,
         gateway,
     };
@@ -147,9 +140,7 @@ pub(super) fn start_gateway(
     tls: Option<ClientTls>,
     proxy_secret: String,
 ) -> Arc<Gateway> {
-    let FullConfig { base: config, placement, presence_notify, .. } = full;
-    let has_direct_namespace =
-        config.namespaces.values().any(|namespace| namespace.delivery == DeliveryMode::Direct);
+    let config = &full.base;
     let details = NodeDetails {
         name: addresses.name.clone(),
         address: port.address,
@@ -159,20 +150,19 @@ pub(super) fn start_gateway(
         tls,
         lease: config.cluster.lease,
         drain_pace: Pace { rate: config.drain_rate, limit: config.drain_timeout / 2 },
-        placement: placement.clone(),
-        has_one_process: full.one_process,
         has_admin_ui: config.apps.contains(&App::Admin),
         is_for_development: full.development.is_some(),
         trial: full.trial().cloned(),
-        // A worker at another node would add the hop that direct delivery saves.
-        prefers_own_workers: full
-            .prefer_own_workers
-            .or_else(|| has_direct_namespace.then_some(true)),
-        notifies_workers: *presence_notify == Some(PresenceNotify::Application),
+        notifies_workers: full.presence.notify == Some(PresenceNotify::Application),
         settings: worker_settings::values(full),
         written_settings: worker_settings::written(full),
     };
-    let gateway = Gateway::start(io, config.gateway.clone(), details);
+    let mut settings = config.gateway.clone();
+    // A worker at another node would add the hop that direct delivery saves.
+    if config.namespaces.values().any(|namespace| namespace.delivery == DeliveryMode::Direct) {
+        settings.prefer_own_workers.get_or_insert(true);
+    }
+    let gateway = Gateway::start(io, settings, details);
     io.cluster().spawn(gateway.clone().accept_workers(port.listener));
     gateway
 }

@@ -109,12 +109,12 @@ impl Reloadable {
         for (setting, is_same) in [
             ("cluster.secret", new.base.cluster.secret == old.base.cluster.secret),
             ("cluster.tls", new.base.cluster.tls == old.base.cluster.tls),
-            ("listen.tls", new.base.listen_options.tls == old.base.listen_options.tls),
+            ("listen.tls", new.base.listen.tls == old.base.listen.tls),
             ("auth.secrets", new.auth.secrets == old.auth.secrets),
             ("auth.jwks", new.auth.jwks == old.auth.jwks),
-            ("webhook.secrets", new.webhook_secrets == old.webhook_secrets),
+            ("webhook.secrets", new.webhook.secrets == old.webhook.secrets),
             ("session.secrets", new.base.session.secrets == old.base.session.secrets),
-            ("admin.token", new.base.admin_options.token == old.base.admin_options.token),
+            ("admin.token", new.base.admin.token == old.base.admin.token),
             ("admin_ui.password", new.base.admin_ui.password == old.base.admin_ui.password),
         ] {
             if !is_same {

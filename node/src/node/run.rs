@@ -113,10 +113,10 @@ impl Node {
     /// only if standard error was a terminal, and that has been closed.
     ///
     /// ```no_run
-    /// # use flotilla::{config::Config, node::Node};
+    /// # use flotilla::{config::FullConfig, node::Node};
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let node = Node::start(Config::default().into()).await?;
+    /// let node = Node::start_full(FullConfig::default(), |_io| {}).await?;
     /// Ok(node.run().await?)
     /// # }
     /// ```

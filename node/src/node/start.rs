@@ -14,19 +14,13 @@ use tokio_util::task::TaskTracker;
 use super::health::Health;
 use super::ports::{Addresses, Port, Ports};
 use super::reload::Reloadable;
-use super::{Node, StartError, built_in_apps};
-use crate::adapter::{Encoder, OutboxLimits};
+use super::{Node, StartError, built_in_apps, parts};
 use crate::apps::push::PushPort;
 use crate::auth::USER_KEY;
 use crate::backbone::Backbone;
-use crate::config::{
-    App, Config, FullConfig, OutboxConfig, log_warnings, refuse_if_asked_for_command,
-};
-use crate::limits::Rate;
+use crate::config::{App, FullConfig, log_warnings, refuse_if_asked_for_command};
 use crate::net::{self, Certificates, Dialer, NodeTls, Redial};
-use crate::raft::{Options, ParcelSettings, Threads};
-use crate::server::{Io, Settings};
-use crate::state::{PresenceRooms, SessionKeys};
+use crate::server::Io;
 use crate::telemetry::start_log_of_node;
 use crate::transport::{Pages, Transport};
 
@@ -97,6 +91,7 @@ impl Starting {
         mut full: FullConfig,
     ) -> BoxFuture<'static, Result<(Self, Listeners), StartError>> {
         Box::pin(async move {
+            full.base.list_admin_ui();
             refuse_if_asked_for_command().and_then(|()| full.check())?;
             start_log_of_node(&full.base.log).await;
             add_user_index(&mut full);
@@ -119,14 +114,8 @@ impl Starting {
             let backbone =
                 start_backbone(&full, ports.cluster, node_tls, &tasks, &stop_tasks).await?;
 
-            let parcel_bytes = full.parcel_bytes;
-            backbone.raft.configure_parcels(ParcelSettings { parcel_bytes, ..Default::default() });
-            if let Some(timeout) = full.isolation_timeout {
-                backbone.raft.set_isolation_timeout(timeout);
-            }
-
             // Raft runs now. From here on, an error must stop the node before it is returned.
-            let io = new_server(&backbone, &full);
+            let io = parts::new_server(&backbone, &full);
             let starting = Self {
                 full,
                 addresses,
@@ -162,44 +151,40 @@ impl Starting {
         let client_tls = &certificates.clients;
         let stop_accepting = CancellationToken::new();
         let is_gateway_preset = full.development.as_ref().is_some_and(|it| it.has_preset_apps);
-        let has_built_in_app = full.has_push_app || config.apps.iter().any(|it| *it != App::Admin);
+        let has_built_in_app = config.apps.iter().any(|it| *it != App::Admin);
         let has_own_work = io.has_application() || !has_client_port || !has_built_in_app;
         let drains_handlers = full.drain_handlers && has_own_work;
         let takes_workers = is_registered && !(is_gateway_preset && io.has_application());
         let webhook = built_in_apps::webhook(&full, &io);
-        let client_events = built_in_apps::require_tokens(&io, &full, webhook.clone());
+        let client_events = built_in_apps::serve_tokens(&io, &full, webhook.clone());
         built_in_apps::register(&io, config, &addresses);
 
-        let OutboxConfig { max_bytes, max_packets, policy, .. } = config.outbox;
+        let workers = workers_port.filter(|_| takes_workers).map(|port| {
+            let shared = full.dev_member().map(|member| member.proxy_secret.clone());
+            (port, shared.unwrap_or_else(|| config.gateway.proxy_secret()))
+        });
+        let proxy_secret = workers.as_ref().map(|(_, secret)| secret.clone());
         let transport = Transport::new(
-            config.engine.clone(),
+            parts::transport_settings(config, proxy_secret),
             backbone.raft.node_id(),
-            OutboxLimits { max_bytes, max_packets, policy },
             built_in_apps::acceptor(&io, config),
             pages,
             tasks.clone(),
             stop_accepting.clone(),
         );
-        if let Some(compression) = full.websocket_compression {
-            transport.compress_websockets(compression);
-        }
-        transport.expect_proxy_protocol(full.proxy_protocol.clone());
         io.set_transport(&transport);
-        let gateway = workers_port.filter(|_| takes_workers).map(|port| {
-            let shared = full.dev_member().map(|member| member.proxy_secret.clone());
-            let secret = shared.unwrap_or_else(|| full.base.gateway.proxy_secret());
-            transport.expect_worker_proxies(secret.clone());
+        let gateway = workers.map(|(port, secret)| {
             built_in_apps::start_gateway(&io, &full, port, &addresses, client_tls.clone(), secret)
         });
 
         built_in_apps::start_presence(&io, &full, webhook, gateway.clone());
 
         let push_port = push_address.is_some().then(|| {
-            let (index, keep_alive) = (&config.session.index, config.listen_options.keep_alive);
+            let (index, keep_alive) = (&config.session.index, config.listen.keep_alive);
             Arc::new(PushPort::new(
                 &io,
                 full.push.clone(),
-                full.has_push_app,
+                full.has_push_app(),
                 gateway.clone(),
                 index,
                 client_tls.clone(),
@@ -233,24 +218,6 @@ impl Starting {
     }
 }
 
-fn new_server(backbone: &Backbone, full: &FullConfig) -> Io {
-    let config = &full.base;
-    let io = Io::new(backbone.cluster.clone(), server_settings(config));
-    // With `session.required`, even an empty session is a permission to connect.
-    let ends_empty = !config.session.required;
-    io.limit_sessions(full.max_session_total_bytes, ends_empty);
-    if let Some(recovery) = full.recovery {
-        io.recover_all_namespaces(recovery);
-    }
-    if let Some(rules) = full.publish_rules() {
-        io.let_clients_publish(rules);
-    }
-    io.cluster().events.set_listed_names(&full.metrics_events);
-    io.report_denied_handshakes();
-    io.cluster().set_presence_rooms(PresenceRooms::new(&full.presence_rooms));
-    io
-}
-
 /// Tokens, push and workers address clients by `user`. So this key then always has an index.
 fn add_user_index(FullConfig { base, auth, push, .. }: &mut FullConfig) {
     let is_used = auth.is_on() || push.address.is_some() || base.apps.contains(&App::Gateway);
@@ -266,51 +233,12 @@ async fn start_backbone(
     tasks: &TaskTracker,
     stop_tasks: &CancellationToken,
 ) -> Result<Backbone, StartError> {
-    let config = &full.base;
     // A node must reach the leader within the grace, soon after the network has returned.
-    let redial = if full.stall_grace.is_zero() { Redial::Never } else { Redial::Often };
-    let options = raft_options(config, port.address, Dialer::with_redial(tls.clone(), redial));
+    let redial =
+        if full.base.cluster.stall_grace.is_zero() { Redial::Never } else { Redial::Often };
+    let dialer = Dialer::with_redial(tls.clone(), redial);
+    let options = parts::raft_options(&full.base, port.address.to_string(), dialer);
+    let adapters = parts::adapter_settings(full);
     let incoming = net::incoming_with_tls(port.listener, tls);
-    let encoder = Encoder::new(config.socketio.parser.parser());
-    let stop = stop_tasks.clone();
-    let backbone = Backbone::start(options, incoming, encoder, tasks.clone(), stop).await?;
-    backbone.outlast_stalls(config.cluster.lease, full.stall_grace);
-    if let Some(timeout) = full.relay_timeout.filter(|_| full.stall_grace.is_zero()) {
-        backbone.tunnels.outlast_silence(timeout.min(config.cluster.lease));
-    }
-    Ok(backbone)
-}
-
-fn server_settings(config: &Config) -> Settings {
-    let delivery =
-        config.namespaces.iter().map(|(name, namespace)| (name.clone(), namespace.delivery));
-    let recovery = config
-        .namespaces
-        .iter()
-        .filter_map(|(name, namespace)| Some((name.clone(), namespace.recovery?)));
-    Settings {
-        connect_timeout: config.socketio.connect_timeout,
-        delivery: delivery.collect(),
-        recovery: recovery.collect(),
-        session: config.session.clone(),
-        cleanup_empty_child_namespaces: config.socketio.cleanup_empty_child_namespaces,
-        allow_eio3: config.engine.allow_eio3,
-        event_rate: config.limits.event_rate.map(Rate::per_second),
-    }
-}
-
-fn raft_options(config: &Config, bound: SocketAddr, dialer: Dialer) -> Options {
-    Options {
-        raft: config.raft.clone(),
-        cluster: config.cluster.clone(),
-        name: config.node.name.clone(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        address: config.cluster.advertise.clone().unwrap_or_else(|| bound.to_string()),
-        data_dir: config.data_dir.clone(),
-        dialer,
-        threads: Threads::Own,
-        disk: None,
-        session_keys: SessionKeys::new(config.session.index.iter().cloned()),
-        clock: None,
-    }
+    Ok(Backbone::start(options, adapters, incoming, tasks.clone(), stop_tasks.clone()).await?)
 }

@@ -12,7 +12,7 @@ use tokio_tungstenite::{MaybeTlsStream, WebSocketStream};
 
 use super::*;
 use crate::adapter::Encoded;
-use crate::config::{AdminConfig, ListenConfig};
+use crate::config::{AdminConfig, Config, ListenConfig};
 use crate::engineio::ServerCause;
 use crate::raft::config::{ClusterConfig, Durability, RaftConfig};
 use crate::server::{Ack, Socket};
@@ -24,8 +24,8 @@ fn config(data: &tempfile::TempDir) -> Config {
     let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
     Config {
         data_dir: data.path().to_owned(),
-        listen: ListenConfig { address: any_port },
-        admin: AdminConfig { address: any_port },
+        listen: ListenConfig { address: any_port, ..ListenConfig::default() },
+        admin: AdminConfig { address: any_port, ..AdminConfig::default() },
         cluster: ClusterConfig { address: any_port.to_string(), ..ClusterConfig::default() },
         raft: RaftConfig { durability: Durability::Memory, ..RaftConfig::default() },
         ..Config::default()
@@ -33,7 +33,7 @@ fn config(data: &tempfile::TempDir) -> Config {
 }
 
 async fn start(config: Config) -> Node {
-    let node = Node::start_with(Arc::new(config), |io| drop(io.of("/"))).await.unwrap();
+    let node = Node::start_full(config.into(), |io| drop(io.of("/"))).await.unwrap();
     tokio::time::timeout(PATIENCE, node.ready()).await.unwrap();
     node
 }
@@ -95,13 +95,13 @@ async fn failed_start_leaves_nothing_running() {
 
     let mut without_pages = on_disk();
     without_pages.socketio.client_dir = Some(data.path().to_owned());
-    let error = Node::start(without_pages.into()).await.err();
+    let error = Node::start_full(without_pages.into(), |_io| {}).await.err();
     assert!(matches!(error, Some(StartError::Pages(_))), "{error:?}");
     assert_eq!(runtime.num_alive_tasks(), 0);
 
     let addresses = data.path().join("addresses.json");
     std::fs::create_dir(&addresses).unwrap();
-    let error = Node::start(on_disk().into()).await.err();
+    let error = Node::start_full(on_disk().into(), |_io| {}).await.err();
     assert!(matches!(error, Some(StartError::Write { .. })), "{error:?}");
     until("all tasks should end", async || runtime.num_alive_tasks() == 0).await;
 

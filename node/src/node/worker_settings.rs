@@ -9,7 +9,7 @@ use crate::config::{Config, FullConfig, ParserChoice, RecoveryConfig};
 
 /// The settings that Socket.IO has as options of its server. Durations are in milliseconds.
 pub(super) fn values(full: &FullConfig) -> Value {
-    let FullConfig { base: config, websocket_compression, .. } = full;
+    let config = &full.base;
     let Config { engine, socketio, .. } = config;
     let millis = |duration: Duration| duration.as_millis() as u64;
     let with_max_age = |mut table: Value, max_age: Option<Duration>| {
@@ -31,7 +31,7 @@ pub(super) fn values(full: &FullConfig) -> Value {
         "engine.ping_timeout": millis(engine.ping_timeout),
         "engine.transports": engine.transports,
         "engine.upgrade_timeout": millis(engine.upgrade_timeout),
-        "engine.websocket_compression": or_off(websocket_compression.map(|table| json!(table))),
+        "engine.websocket_compression": or_off(engine.websocket_compression.map(|table| json!(table))),
         "socketio.cleanup_empty_child_namespaces": socketio.cleanup_empty_child_namespaces,
         "socketio.connect_timeout": millis(socketio.connect_timeout),
         "socketio.parser": match socketio.parser {
@@ -71,7 +71,7 @@ pub(super) fn written(full: &FullConfig) -> Vec<String> {
     };
     let defaults = with_path(&FullConfig::default());
     let is_written = |(key, value): &(String, Value)| {
-        let is_given = |key: &str| full.given.0.contains(key);
+        let is_given = |key: &str| full.given.keys.contains(key);
         // A program can set a value without any source. In a trial, options have changed it.
         let is_changed = full.trial().is_none() && defaults.get(key) != Some(value);
         is_changed
@@ -90,7 +90,10 @@ mod tests {
     fn value_is_written_if_a_source_names_it_or_the_program_changes_it() {
         let mut config = FullConfig::default();
         assert_eq!(written(&config), [""; 0]);
-        config.given.0.extend(["engine.cors_origins", "recovery", "log.filter"].map(str::to_owned));
+        config
+            .given
+            .keys
+            .extend(["engine.cors_origins", "recovery", "log.filter"].map(str::to_owned));
         config.base.engine.path = "/live".to_owned();
         let mut keys = written(&config);
         keys.sort();

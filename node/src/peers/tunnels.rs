@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -53,7 +53,7 @@ pub(crate) struct Tunnels(Arc<TunnelsShared>);
 struct TunnelsShared {
     peers: Peers,
     /// How long a live owner may be silent, if that is longer than for other links.
-    max_silence: OnceLock<Duration>,
+    max_silence: Option<Duration>,
     /// HTTP/2 connections for tunnels only, by owner.
     channels: Mutex<BTreeMap<NodeId, (Member, Channel)>>,
     /// The receiver of `accepting`. One task reads it.
@@ -83,12 +83,13 @@ pub(crate) enum OpenError {
 }
 
 impl Tunnels {
-    /// Creates tunnels between the nodes that `peers` knows.
-    pub(crate) fn new(peers: Peers) -> Self {
+    /// Creates tunnels between the nodes that `peers` knows. They outlast this `silence` of a live
+    /// owner.
+    pub(crate) fn new(peers: Peers, silence: Option<Duration>) -> Self {
         let (accepting, accepted) = mpsc::channel(MAX_WAITING_TUNNELS);
         Self(Arc::new(TunnelsShared {
             peers,
-            max_silence: OnceLock::new(),
+            max_silence: silence.map(|silence| silence + RESEND_MARGIN),
             channels: Mutex::default(),
             accepted: AsyncMutex::new(accepted),
             accepting,
@@ -100,11 +101,6 @@ impl Tunnels {
     /// Resolves when this node knows the other nodes. A node that has just started does not.
     pub(crate) async fn peers_known(&self) {
         self.0.peers.0.peers_known.wait().await;
-    }
-
-    /// Lets tunnels outlast this silence of a live owner. Call this once, before the first tunnel.
-    pub(crate) fn outlast_silence(&self, silence: Duration) {
-        self.0.max_silence.get_or_init(|| silence + RESEND_MARGIN);
     }
 
     /// Opens a tunnel to the node that owns `sid`, for the client with the address `client`.
@@ -138,8 +134,8 @@ impl Tunnels {
 
     /// Resolves when the owner has had enough time to accept a tunnel.
     async fn open_timeout(&self, owner_ended: &CancellationToken) {
-        let Some(max_silence) = self.0.max_silence.get() else { return sleep(OPEN_TIMEOUT).await };
-        let rest = OPEN_TIMEOUT.max(*max_silence) - ENDED_OWNER_TIMEOUT;
+        let Some(max_silence) = self.0.max_silence else { return sleep(OPEN_TIMEOUT).await };
+        let rest = OPEN_TIMEOUT.max(max_silence) - ENDED_OWNER_TIMEOUT;
         sleep(ENDED_OWNER_TIMEOUT).await;
         owner_ended.run_until_cancelled(sleep(rest)).await;
     }
@@ -154,7 +150,7 @@ impl Tunnels {
         {
             return Ok(channel.clone());
         }
-        let max_silence = self.0.max_silence.get().copied().unwrap_or_default();
+        let max_silence = self.0.max_silence.unwrap_or_default();
         let patience = Patience { max_silence, peer_ended: ended.clone() };
         let channel = peers.dialer.patient_relay_channel(&owner.address, patience);
         let channel = channel.map_err(|error| OpenError::Unreachable(error.to_string()))?;

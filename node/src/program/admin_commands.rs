@@ -101,7 +101,7 @@ impl AdminClient {
             }
             None => vec![reachable(of_project.unwrap_or(config.admin.address)).to_string()],
         };
-        let token = config.admin_options.token;
+        let token = config.admin.token;
         Ok(Self { addresses, current: Cell::new(0), token, token_warnings })
     }
 

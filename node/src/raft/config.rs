@@ -1,8 +1,10 @@
 //! The settings of consensus and of the cluster, with their defaults and checks.
 
+use std::fmt;
 use std::time::Duration;
 
-use serde::Deserialize;
+use serde::de::{self, IntoDeserializer as _, Visitor};
+use serde::{Deserialize, Deserializer};
 
 use crate::net::{ClusterSecret, ClusterTls, FileError, NodeTls, read_secrets};
 use crate::state::FeatureLevel;
@@ -34,6 +36,19 @@ pub struct ClusterConfig {
     /// Whether streams without encryption are allowed. This is for a trusted network, and for the
     /// time in which encryption is switched on node by node.
     pub allow_plain: bool,
+    /// How much later than its lease ends the leader declares a silent node dead.
+    #[serde(with = "humantime_serde")]
+    pub stall_grace: Duration,
+    /// A node that reaches no majority of the voters for this long closes its connections.
+    #[serde(deserialize_with = "duration_or_never")]
+    pub isolation_timeout: Option<Duration>,
+    /// The cluster moves clients when its nodes have had uneven numbers of connections for this
+    /// long.
+    #[serde(deserialize_with = "duration_or_never")]
+    pub rebalance_after: Option<Duration>,
+    /// Without a stall grace, a relayed connection outlasts this silence of its owner.
+    #[serde(deserialize_with = "duration_or_never")]
+    pub relay_timeout: Option<Duration>,
 }
 
 impl Default for ClusterConfig {
@@ -48,8 +63,37 @@ impl Default for ClusterConfig {
             secret: Vec::new(),
             tls: None,
             allow_plain: false,
+            stall_grace: Duration::from_secs(2),
+            isolation_timeout: Some(Duration::from_secs(30)),
+            rebalance_after: None,
+            relay_timeout: None,
         }
     }
+}
+
+fn duration_or_never<'de, D: Deserializer<'de>>(given: D) -> Result<Option<Duration>, D::Error> {
+    struct DurationOrNever;
+
+    impl Visitor<'_> for DurationOrNever {
+        type Value = Option<Duration>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a duration")
+        }
+
+        fn visit_str<E: de::Error>(self, text: &str) -> Result<Self::Value, E> {
+            match text {
+                "never" | "off" => Ok(None),
+                _ => humantime_serde::deserialize(text.into_deserializer()).map(Some),
+            }
+        }
+
+        fn visit_unit<E: de::Error>(self) -> Result<Self::Value, E> {
+            Ok(None)
+        }
+    }
+
+    given.deserialize_any(DurationOrNever)
 }
 
 /// The section `[raft]`: how consensus runs.
@@ -85,6 +129,8 @@ pub struct RaftConfig {
     /// How long a voter may be silent before another node replaces it, if there is one.
     #[serde(with = "humantime_serde")]
     pub replace_voter_after: Duration,
+    /// From five nodes on, batches of emits of about this size bypass the leader. Zero: never.
+    pub parcel_bytes: usize,
 }
 
 /// When a log entry counts as stored.
@@ -118,6 +164,7 @@ impl Default for RaftConfig {
             max_queued_bytes: 64 << 20,
             snapshot_interval: 10_000,
             replace_voter_after: Duration::from_secs(30),
+            parcel_bytes: 64 << 10,
         }
     }
 }

@@ -70,6 +70,7 @@ pub(crate) use lifecycle::recover::recover_and_report;
 pub use lifecycle::recover::{RecoveredCluster, recover};
 pub use lifecycle::start::start_options::{Options, RaftStartError, Threads};
 pub use lifecycle::stats::RaftStats;
+pub use membership::SessionLimit;
 pub(crate) use membership::health::{LinkState, OutOfService, PeerLinks, Sickness};
 pub(crate) use membership::leader_watch::LeaderWatch;
 pub use membership::member::role::Role;
@@ -78,7 +79,7 @@ pub use membership::operator_commands::GroupMember;
 #[cfg(test)]
 pub(crate) use membership::operator_commands::RemoveError;
 pub(crate) use network::transfers::{CatchUp, MAX_EXTENSION};
-pub(crate) use parcels::{DEFAULT_PARCEL_BYTES, WantedPackets};
+pub(crate) use parcels::WantedPackets;
 pub use parcels::{ParcelSettings, ParcelStats};
 pub(crate) use proposals::Persistence;
 pub use proposals::ProposalQueue;
@@ -190,24 +191,9 @@ impl Raft {
         &self.shared.parcels
     }
 
-    pub fn configure_parcels(&self, settings: ParcelSettings) {
-        self.shared.parcels.configure(settings);
-    }
-
-    /// Sets `cluster.stall_grace`. Only the first call counts.
-    pub(crate) fn set_stall_grace(&self, grace: Duration) {
-        self.shared.stall_grace.get_or_init(|| grace);
-    }
-
     /// How much later than its lease ends the leader declares a silent node dead.
     pub(crate) fn stall_grace(&self) -> Duration {
         self.shared.stall_grace()
-    }
-
-    /// Tells the leader's tasks the value of `session.max_total_bytes`, and whether empty sessions
-    /// may end early.
-    pub(crate) fn limit_sessions(&self, max_total_bytes: u64, ends_empty: bool) {
-        self.shared.leader_state.limit_sessions(max_total_bytes, ends_empty);
     }
 
     pub fn parcel_stats(&self) -> ParcelStats {

@@ -13,8 +13,7 @@ use crate::adapter::Cluster;
 impl Io {
     /// Creates a server. [`Node`](crate::node::Node) makes this call: applications get the server
     /// from the node.
-    #[doc(hidden)]
-    pub fn new(cluster: Arc<Cluster>, settings: Settings) -> Self {
+    pub(crate) fn new(cluster: Arc<Cluster>, settings: Settings) -> Self {
         let questions = cluster.questions();
         let copy_queue = Arc::default();
         let io = Self::without_tasks(cluster, settings, Arc::downgrade(&copy_queue));
@@ -22,6 +21,7 @@ impl Io {
         if let Some(questions) = questions {
             io.cluster().spawn(server_side::answer_questions(io.clone(), questions));
         }
+        io.report_denied_handshakes();
         io
     }
 

@@ -80,11 +80,9 @@ pub use base::listeners::ListenerId;
 pub(crate) use base::parent_rule::NoWorker;
 pub use base::presence::{PresenceEvent, PresenceEventKind, RoomMember};
 pub(crate) use base::publish_rules::PublishRules;
-#[doc(hidden)]
-pub use base::server_settings::Settings;
+pub(crate) use base::server_settings::Settings;
 pub use base::session_store::config::{Secret, SessionConfig, SessionCookieConfig, SessionSource};
 pub use base::session_store::session_results::{Reading, SessionError};
-pub(crate) use base::session_store::total_limit::DEFAULT_TOTAL_BYTES;
 pub use broadcast::ack_emit::{AckEmit, AckError};
 pub use broadcast::into_rooms::IntoRooms;
 pub(crate) use broadcast::into_rooms::without_duplicates;

@@ -34,7 +34,7 @@ use tokio_util::task::TaskTracker;
 use tracing::warn;
 
 use crate::adapter::{Encoded, OutboxLimits, OutboxSize, TotalCharge};
-use crate::engineio::{CloseReason, CompressionConfig, EngineConfig, ServerCause, TrustProxy};
+use crate::engineio::{CloseReason, EngineConfig, ServerCause, TrustProxy};
 use crate::limits::{ConnectionRates, RateLimits};
 use crate::peers::Tunnels;
 use crate::ticks::every;
@@ -63,6 +63,19 @@ pub(crate) use shutdown::Pace;
 /// How often the node checks the memory of all packets.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The settings of the transport.
+pub struct TransportSettings {
+    pub engine: EngineConfig,
+    pub outbox: OutboxLimits,
+    /// How long an HTTP connection may be idle between two requests.
+    pub keep_alive: Duration,
+    pub rates: RateLimits,
+    /// The proxies that must send a header of the PROXY protocol.
+    pub proxy_protocol: TrustProxy,
+    /// The secret by which the proxies of workers prove who they are: see `http/worker_proxy.rs`.
+    pub proxy_secret: Option<String>,
+}
+
 /// The transport of a node: its connections, and the HTTP server that clients connect to.
 ///
 /// The methods that serve requests are in `http/`, and those that relay them in `relay/`.
@@ -79,16 +92,10 @@ pub struct Transport {
     connections: Arc<Connections>,
     /// Set by [`relay_through`](Self::relay_through).
     tunnels: OnceLock<Tunnels>,
-    /// Set by [`set_keep_alive`](Self::set_keep_alive).
-    keep_alive: OnceLock<Duration>,
-    /// Set by [`limit_connections`](Self::limit_connections).
-    connection_rates: OnceLock<Mutex<ConnectionRates>>,
-    /// Set by [`compress_websockets`](Self::compress_websockets).
-    websocket_compression: OnceLock<CompressionConfig>,
-    /// Set by [`expect_proxy_protocol`](Self::expect_proxy_protocol).
-    proxy_protocol: OnceLock<TrustProxy>,
-    /// Set by [`expect_worker_proxies`](Self::expect_worker_proxies).
-    proxy_secret: OnceLock<String>,
+    keep_alive: Duration,
+    connection_rates: Option<Mutex<ConnectionRates>>,
+    proxy_protocol: TrustProxy,
+    proxy_secret: Option<String>,
     /// For the first bytes of a stream.
     new_streams: StreamPacer,
     /// For the first request after a handshake of TLS.
@@ -101,9 +108,8 @@ pub struct Transport {
 impl Transport {
     /// `node` is the 48-bit id that the sids of this node's connections contain.
     pub fn new(
-        config: EngineConfig,
+        settings: TransportSettings,
         node: u64,
-        limits: OutboxLimits,
         acceptor: Arc<dyn Accept>,
         pages: Pages,
         tasks: TaskTracker,
@@ -113,57 +119,25 @@ impl Transport {
         let engine = acceptor.engine();
         engine.attach(&connections);
         Arc::new(Self {
-            prefix: config.prefix(),
-            cors: Cors::new(&config),
+            prefix: settings.engine.prefix(),
+            cors: Cors::new(&settings.engine),
             engine,
-            config: Arc::new(config),
+            config: Arc::new(settings.engine),
             node,
-            limits,
+            limits: settings.outbox,
             acceptor,
             pages,
             connections,
             tunnels: OnceLock::new(),
-            keep_alive: OnceLock::new(),
-            connection_rates: OnceLock::new(),
-            websocket_compression: OnceLock::new(),
-            proxy_protocol: OnceLock::new(),
-            proxy_secret: OnceLock::new(),
+            keep_alive: settings.keep_alive,
+            connection_rates: ConnectionRates::new(&settings.rates).map(Mutex::new),
+            proxy_protocol: settings.proxy_protocol,
+            proxy_secret: settings.proxy_secret,
             new_streams: StreamPacer::new(),
             secured_streams: StreamPacer::new(),
             tasks,
             stop_accepting,
         })
-    }
-
-    /// Sets how long an HTTP connection may be idle between two requests, instead of
-    /// [`KEEP_ALIVE`]. Only the first call has an effect.
-    pub fn set_keep_alive(&self, keep_alive: Duration) {
-        let _ = self.keep_alive.set(keep_alive);
-    }
-
-    /// Accepts `permessage-deflate` from clients that offer it. Only the first call has an effect.
-    pub(crate) fn compress_websockets(&self, config: CompressionConfig) {
-        let _ = self.websocket_compression.set(config);
-    }
-
-    /// Requires a header of the PROXY protocol from these proxies. Only the first call has an
-    /// effect.
-    pub(crate) fn expect_proxy_protocol(&self, proxies: TrustProxy) {
-        let _ = self.proxy_protocol.set(proxies);
-    }
-
-    /// Sets the secret by which the proxies of workers prove who they are: see
-    /// `http/worker_proxy.rs`. Only the first call has an effect.
-    pub(crate) fn expect_worker_proxies(&self, secret: String) {
-        let _ = self.proxy_secret.set(secret);
-    }
-
-    /// Limits how many connections clients may open in a second. Only the first call with a limit
-    /// has an effect.
-    pub(crate) fn limit_connections(&self, limits: &RateLimits) {
-        if let Some(rates) = ConnectionRates::new(limits) {
-            let _ = self.connection_rates.set(Mutex::new(rates));
-        }
     }
 
     /// Whenever packets take more than `max_bytes` of memory, disconnects the clients with the

@@ -80,8 +80,8 @@ pub(crate) async fn start_full(
     let config = Config {
         data_dir: data.path().to_owned(),
         node: NodeConfig { name: name.to_owned(), ..NodeConfig::default() },
-        listen: ListenConfig { address: any_port },
-        admin: AdminConfig { address: any_port },
+        listen: ListenConfig { address: any_port, ..ListenConfig::default() },
+        admin: AdminConfig { address: any_port, ..AdminConfig::default() },
         cluster: ClusterConfig {
             address: any_port.to_string(),
             seeds,

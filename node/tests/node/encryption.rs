@@ -86,7 +86,7 @@ async fn client_connects_by_tls_and_sees_a_replaced_certificate() {
     let dir = new_certificate();
     let (certificate, key) = files(dir.path());
     let tls = ListenTls { certificate, key };
-    let change = |config: &mut Config| config.listen_options.tls = Some(tls);
+    let change = |config: &mut Config| config.listen.tls = Some(tls);
     let node = start_with("n1", Vec::new(), change, |io| drop(io.of("/"))).await;
 
     let stream = connect_by_tls(node.node.addresses().listen, dir.path()).await.unwrap();
@@ -132,7 +132,7 @@ async fn worker_connects_by_tls_with_the_certificate_for_clients() {
     let change = |config: &mut Config| {
         config.apps = vec![App::Gateway];
         config.gateway.address.set_port(0);
-        config.listen_options.tls = Some(ListenTls { certificate, key });
+        config.listen.tls = Some(ListenTls { certificate, key });
     };
     let node = start_with("n1", Vec::new(), change, |_io| {}).await;
     let address = node.node.gateway_address().unwrap();

@@ -140,8 +140,16 @@ async fn idle_stream_may_be_silent_for_longer_than_a_new_one() {
 
 #[tokio::test]
 async fn idle_stream_is_closed_after_the_time_that_is_set() {
-    let node = impatient_node().await;
-    node.transport.set_keep_alive(Duration::from_millis(50));
+    let engine =
+        EngineConfig { ping_timeout: Duration::from_millis(200), ..EngineConfig::default() };
+    let keep_alive = Duration::from_millis(50);
+    let node = Node::with_keep_alive(
+        engine,
+        Default::default(),
+        flotilla::transport::Pages::new(),
+        keep_alive,
+    )
+    .await;
     let mut idle = TcpStream::connect(node.address).await.unwrap();
     request(&mut idle).await;
     until_closed(&mut idle).await;

@@ -5,7 +5,6 @@
 
 use std::net::SocketAddr;
 use std::process::Command;
-use std::sync::Arc;
 
 use flotilla::config::{
     AdminConfig, ClusterConfig, Durability, ListenConfig, LogConfig, NodeConfig, RaftConfig,
@@ -29,13 +28,13 @@ async fn start(name: &str, raft_threads: usize) -> (Node, TempDir) {
     let config = Config {
         data_dir: data.path().to_owned(),
         node: NodeConfig { name: name.to_owned(), ..NodeConfig::default() },
-        listen: ListenConfig { address: any_port },
-        admin: AdminConfig { address: any_port },
+        listen: ListenConfig { address: any_port, ..ListenConfig::default() },
+        admin: AdminConfig { address: any_port, ..AdminConfig::default() },
         cluster: ClusterConfig { address: any_port.to_string(), ..ClusterConfig::default() },
         raft: RaftConfig { durability: Durability::Memory, threads, ..RaftConfig::default() },
         ..Config::default()
     };
-    let node = Node::start(Arc::new(config)).await.unwrap();
+    let node = Node::start_full(config.into(), |_io| {}).await.unwrap();
     node.ready().await;
     (node, data)
 }

@@ -5,11 +5,10 @@ use std::fs;
 use std::net::TcpListener;
 use std::os::unix::ffi::OsStrExt;
 use std::process::{Command, Output};
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::capture_log;
-use flotilla::config::{Args, Config, ListenConfig};
+use flotilla::config::{Args, Config, FullConfig, ListenConfig};
 use flotilla::net;
 use flotilla::node::Node;
 
@@ -198,9 +197,9 @@ fn warnings_at_start(variables: &[(&str, &str)]) -> Vec<String> {
 #[tokio::test]
 #[ignore = "`warnings_at_start` runs it"]
 async fn program_that_loads_its_settings() {
-    let config = Config::load(&Args::default()).unwrap();
-    let has_handlers = config.node.name == "with-handlers";
-    let node = Node::embed(config.into(), |io| {
+    let config = FullConfig::load(&Args::default()).unwrap();
+    let has_handlers = config.base.node.name == "with-handlers";
+    let node = Node::embed_full(config, |io| {
         if has_handlers {
             io.of("/").on("hello", async || {});
         }
@@ -230,8 +229,10 @@ fn node_logs_ignored_variables_and_a_relay_that_can_do_harm() {
 async fn settings_from_an_application_are_checked_too() {
     let mut config = Config::default();
     config.engine.cors_origins = vec!["/(/".to_owned()];
-    let config = Arc::new(config);
-    for started in [Node::start(config.clone()).await, Node::embed(config, |_io| {}).await] {
+    let config = FullConfig::from(config);
+    for started in
+        [Node::start_full(config.clone(), |_io| {}).await, Node::embed_full(config, |_io| {}).await]
+    {
         let message = started.err().unwrap().to_string();
         let start = "the application: engine.cors_origins: has an invalid regular expression";
         assert_eq!(message, start);
@@ -244,8 +245,9 @@ async fn errors_that_main_returns_are_written_for_people() {
     capture_log();
     let other_program = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = other_program.local_addr().unwrap();
-    let config = Config { listen: ListenConfig { address }, ..Config::default() };
-    let started = Node::start(Arc::new(config)).await.err().unwrap();
+    let config =
+        Config { listen: ListenConfig { address, ..ListenConfig::default() }, ..Config::default() };
+    let started = Node::start_full(config.into(), |_io| {}).await.err().unwrap();
     let advice = "stop the program that listens there, or set another address";
     let cause = "Address already in use (os error 98)";
     let message = format!("cannot listen on {address} (listen.address); {advice}: {cause}");
@@ -255,5 +257,5 @@ async fn errors_that_main_returns_are_written_for_people() {
 
     let config = Config { drain_timeout: Duration::ZERO, ..Config::default() };
     let message = "the application: drain_timeout: must be more than zero";
-    assert_eq!(format!("{:?}", config.check().unwrap_err()), message);
+    assert_eq!(format!("{:?}", FullConfig::from(config).check().unwrap_err()), message);
 }

@@ -42,7 +42,7 @@ where
     let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
     let config = Config {
         data_dir: data.path().to_owned(),
-        admin: AdminConfig { address: any_port },
+        admin: AdminConfig { address: any_port, ..AdminConfig::default() },
         cluster: ClusterConfig { address: any_port.to_string(), ..ClusterConfig::default() },
         raft: RaftConfig { durability: Durability::Memory, ..RaftConfig::default() },
         ..Config::default()

@@ -15,10 +15,10 @@ use crate::common::{Notes, note, noted, start_full, until};
 #[tokio::test]
 async fn hook_gets_each_batch_until_it_succeeds_and_members_has_the_users() {
     let settings = |config: &mut FullConfig| {
-        config.presence_rooms = vec!["doc:*".to_owned()];
-        config.presence_keys = vec!["name".to_owned()];
-        config.presence_grace = Duration::ZERO;
-        config.presence_notify = Some(PresenceNotify::Application);
+        config.presence.rooms = vec!["doc:*".to_owned()];
+        config.presence.keys = vec!["name".to_owned()];
+        config.presence.grace = Duration::ZERO;
+        config.presence.notify = Some(PresenceNotify::Application);
     };
     let (notes, calls) = (Notes::default(), Arc::new(AtomicU32::new(0)));
     let application = |io: &Io| {

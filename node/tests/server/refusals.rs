@@ -88,7 +88,7 @@ async fn invalid_call_has_its_kind_and_its_source() {
 
 #[tokio::test]
 async fn refused_session_writes_have_a_kind_each() {
-    let node = start(|config| config.max_session_total_bytes = 1 << 20).await;
+    let node = start(|config| config.base.session.max_total_bytes = 1 << 20).await;
     let new = || node.io().session(SessionId::random());
     let deep = (0..200).fold(json!(0), |inner, _| json!([inner]));
     let (no_json, large) = (BTreeMap::from([([1, 2], 3)]), "x".repeat(60_000));

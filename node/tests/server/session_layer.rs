@@ -26,7 +26,7 @@ fn config(data: &TempDir) -> Config {
     let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
     Config {
         data_dir: data.path().to_owned(),
-        admin: AdminConfig { address: any_port },
+        admin: AdminConfig { address: any_port, ..AdminConfig::default() },
         cluster: ClusterConfig { address: any_port.to_string(), ..ClusterConfig::default() },
         raft: RaftConfig { durability: Durability::Memory, ..RaftConfig::default() },
         session: SessionConfig {

@@ -51,7 +51,7 @@ async fn sessions_end_at_their_total_limit_and_large_ones_at_half_of_it() {
     let settings = |config: &mut FullConfig| {
         config.base.session.sources = vec![SessionSource::Cookie];
         config.base.session.secrets = vec!["secret".into()];
-        config.max_session_total_bytes = 1 << 20;
+        config.base.session.max_total_bytes = 1 << 20;
     };
     let node = start_full("n1", Vec::new(), settings, application).await;
     let mut first = node.connect().await;
@@ -79,7 +79,7 @@ async fn sessions_end_at_their_total_limit_and_large_ones_at_half_of_it() {
 async fn namespaces_that_a_client_invents_share_one_session_write_and_are_freed() {
     let settings = |config: &mut FullConfig| {
         config.push.address = Some(config.base.listen.address);
-        (config.has_push_app, config.base.apps) = (true, Vec::new());
+        config.base.apps = vec![flotilla::config::App::Push];
         config.auth.namespaces = vec!["*".to_owned()];
         config.auth.secrets = vec!["the-secret-that-signs-the-tokens".into()];
         let kept = config.base.namespaces.entry("/n299".to_owned()).or_default();

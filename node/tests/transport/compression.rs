@@ -143,7 +143,7 @@ impl DeflateClient {
 async fn owner_of_a_websocket_compresses_long_packets_unless_they_opt_out() {
     let register = |io: &Io| drop(io.of("/"));
     let compress = |config: &mut FullConfig| {
-        config.websocket_compression = Some(CompressionConfig::default());
+        config.base.engine.websocket_compression = Some(CompressionConfig::default());
     };
     let on = start_full("n1", Vec::new(), compress, register).await;
     let seeds = vec![on.node.addresses().cluster.to_string()];

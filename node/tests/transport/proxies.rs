@@ -77,7 +77,7 @@ async fn embedding_application_says_what_came_by_tls() {
 /// A node with these values of `listen.proxy_protocol` and `engine.trust_proxy`.
 async fn with_proxy_protocol(proxies: &str, trust_proxy: &str) -> TestNode {
     let change = |config: &mut FullConfig| {
-        config.proxy_protocol = serde_json::from_str(proxies).unwrap();
+        config.base.listen.proxy_protocol = serde_json::from_str(proxies).unwrap();
         config.base.engine.trust_proxy = serde_json::from_str(trust_proxy).unwrap();
     };
     start_full("n1", Vec::new(), change, |io: &Io| drop(io.of("/"))).await

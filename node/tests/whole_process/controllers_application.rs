@@ -1,7 +1,6 @@
 //! Tests `ControllerApplication` from start to stop, and the discovery of controllers.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use crate::common::client::Client;
 use crate::common::{capture_log, start};
@@ -83,13 +82,13 @@ async fn discovery_skips_registered_controllers() {
     assert_eq!(answer(address, "/generic", "size").await, r#"3/generic,1[{"result":8}]"#);
 }
 
-fn config(data: &TempDir) -> Arc<Config> {
+fn config(data: &TempDir) -> flotilla::config::FullConfig {
     capture_log();
     let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
-    Arc::new(Config {
+    flotilla::config::FullConfig::from(Config {
         data_dir: data.path().to_owned(),
-        listen: ListenConfig { address: any_port },
-        admin: AdminConfig { address: any_port },
+        listen: ListenConfig { address: any_port, ..ListenConfig::default() },
+        admin: AdminConfig { address: any_port, ..AdminConfig::default() },
         cluster: ClusterConfig { address: any_port.to_string(), ..ClusterConfig::default() },
         raft: RaftConfig { durability: Durability::Memory, ..RaftConfig::default() },
         ..Config::default()
@@ -100,7 +99,7 @@ fn config(data: &TempDir) -> Arc<Config> {
 async fn application_starts_stops_and_starts_again() {
     let _turn = turn().await;
     let data = tempfile::tempdir().unwrap();
-    let mut app = ControllerApplication::new(config(&data), |server| {
+    let mut app = ControllerApplication::new_full(config(&data), |server| {
         server.controller::<Alpha>()?;
         Ok(())
     });
@@ -131,7 +130,7 @@ async fn application_starts_stops_and_starts_again() {
 async fn requests_that_are_not_socket_io_are_answered() {
     let _turn = turn().await;
     let data = tempfile::tempdir().unwrap();
-    let mut app = ControllerApplication::new(config(&data), |_server| Ok(()));
+    let mut app = ControllerApplication::new_full(config(&data), |_server| Ok(()));
     app.start().await.unwrap();
     let address = app.node().unwrap().addresses().listen;
     let mut stream = TcpStream::connect(address).await.unwrap();
@@ -148,7 +147,7 @@ async fn requests_that_are_not_socket_io_are_answered() {
 async fn application_does_not_start_if_a_controller_cannot_be_bound() {
     let _turn = turn().await;
     let data = tempfile::tempdir().unwrap();
-    let mut app = ControllerApplication::new(config(&data), |server| {
+    let mut app = ControllerApplication::new_full(config(&data), |server| {
         server.route::<Alpha>(Matcher::pattern("("))?;
         Ok(())
     });

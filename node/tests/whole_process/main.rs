@@ -5,7 +5,6 @@
 
 mod api_encodes;
 mod backpressure;
-mod closed_config;
 #[path = "../common/mod.rs"]
 mod common;
 mod controllers_application;

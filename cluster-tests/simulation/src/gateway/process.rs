@@ -1,6 +1,5 @@
 //! Runs a node with a gateway, two talkers and a visitor, and stops it as a drain does.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use tokio_util::task::TaskTracker;
 use turmoil::net::TcpListener;
 
 use super::{ClientKind, Setup, WORKER_PORT, now_ms, subscribers, talker, users, visitor};
-use crate::connection::{Connection, server};
+use crate::connection::Connection;
 use crate::machine::{Machine, name};
 
 const PAUSE: Duration = Duration::from_millis(200);
@@ -31,7 +30,9 @@ pub(super) async fn run(setup: Arc<Setup>, machine: Arc<Machine>) -> turmoil::Re
         max_bytes: 1 << 20,
         skip_middlewares: setup.skips_middlewares,
     };
-    let io = server(&backbone, HashMap::from([(visitor::SIDE.to_owned(), recovery)]));
+    let mut config = machine.config.clone();
+    config.base.namespaces.entry(visitor::SIDE.to_owned()).or_default().recovery = Some(recovery);
+    let io = flotilla::node::parts::new_server(&backbone, &config);
     let placement = setup.has_placement.then_some(Placement::Single);
     let gateway = SimulatedGateway::start(&io, placement);
     let listener = TcpListener::bind(("0.0.0.0", WORKER_PORT)).await?;

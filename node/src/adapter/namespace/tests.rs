@@ -59,6 +59,8 @@ impl Node {
             threads: Threads::Own,
             disk: None,
             session_keys: SessionKeys::default(),
+            session_limit: crate::raft::SessionLimit::NONE,
+            parcels: Default::default(),
             clock: None,
         };
         let raft = Arc::new(Raft::start(options).await.unwrap());
@@ -76,7 +78,7 @@ impl Node {
             let ready = status.wait_for(|status| *status == Status::Ready);
             tokio::time::timeout(PATIENCE, ready).await.unwrap().unwrap();
         }
-        let cluster = Cluster::new(raft, peers, Encoder::default(), tasks.clone(), shutdown);
+        let cluster = Cluster::new(raft, peers, Default::default(), tasks.clone(), shutdown);
         let adapter = cluster.adapter(&"/".into(), DeliveryMode::Replicated);
         Self { adapter, tasks, _data: data }
     }

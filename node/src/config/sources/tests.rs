@@ -435,7 +435,7 @@ fn namespace_inherits_the_recovery_keys_that_it_omits() {
     let (config, listing) = merged(&[own, shared]).unwrap();
     let inherited = config.base.namespaces["/a.b"].recovery.unwrap();
     let max_age = Duration::from_secs(5);
-    assert_eq!(inherited, crate::config::RecoveryConfig { max_age, ..config.recovery.unwrap() });
+    assert_eq!(inherited, RecoveryConfig { max_age, ..config.recovery.unwrap() });
     assert_eq!((inherited.max_bytes, inherited.skip_middlewares), (1 << 20, false));
     assert_eq!(config.base.namespaces["/d"].recovery, None);
     assert_eq!(place(&listing, "namespaces.\"/a.b\".recovery.max_bytes"), "2.toml:3");

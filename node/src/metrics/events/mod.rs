@@ -29,7 +29,7 @@ mod visitor;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, OnceLock};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -70,7 +70,7 @@ pub(crate) struct Finding {
 pub(crate) struct EventMonitor {
     shards: Box<[AlignedShard; SHARDS]>,
     /// The setting `metrics.events`, sorted.
-    listed: OnceLock<Vec<String>>,
+    listed: Vec<String>,
     /// Locked before a shard.
     collected: Mutex<Collected>,
     /// Locked last.
@@ -91,19 +91,18 @@ struct Collected {
 }
 
 impl EventMonitor {
-    /// Call this once, before any other method.
-    pub(crate) fn set_listed_names(&self, names: &[String]) {
-        let mut names = names.to_vec();
-        names.sort_unstable();
-        names.dedup();
-        self.listed.get_or_init(|| names);
+    /// The events in `listed` get series of their own.
+    pub(crate) fn new(mut listed: Vec<String>) -> Self {
+        listed.sort_unstable();
+        listed.dedup();
+        Self { listed, ..Self::default() }
     }
 
     /// `ack` has the id of the ack and the present time, if the client has asked for an ack.
     #[inline]
     pub(crate) fn handle_event(&self, sender: Sender, name: &str, ack: Option<(u64, Instant)>) {
         let mut shard = self.shard(sender.socket);
-        let slot = shard.slot(name, self.listed());
+        let slot = shard.slot(name, &self.listed);
         shard.counts(slot).events += 1;
         if let Some((id, now)) = ack {
             shard.await_ack(sender, id, slot, now);
@@ -117,21 +116,21 @@ impl EventMonitor {
 
     pub(crate) fn handle_failure(&self, sender: Sender, name: &str) {
         let mut shard = self.shard(sender.socket);
-        let slot = shard.slot(name, self.listed());
+        let slot = shard.slot(name, &self.listed);
         shard.handle_failure(Some(sender), sender.address, slot);
     }
 
     /// A handler has failed after its socket has ended.
     pub(crate) fn handle_late_failure(&self, address: Option<PublicAddress>, name: &str) {
         let mut shard = self.shard(0);
-        let slot = shard.slot(name, self.listed());
+        let slot = shard.slot(name, &self.listed);
         shard.handle_failure(None, address, slot);
     }
 
     /// The socket's middleware has rejected an event, so its ack is not due.
     pub(crate) fn handle_rejection(&self, socket: u64, name: &str) {
         let mut shard = self.shard(socket);
-        let slot = shard.slot(name, self.listed());
+        let slot = shard.slot(name, &self.listed);
         shard.handle_rejection(socket, slot);
     }
 
@@ -174,7 +173,7 @@ impl EventMonitor {
         let mut collected = lock(&self.collected);
         let Collected { profiles, series } = &mut *collected;
         if series.is_empty() {
-            let labels = self.listed().iter().map(String::as_str).chain([OTHER_EVENTS]);
+            let labels = self.listed.iter().map(String::as_str).chain([OTHER_EVENTS]);
             series.extend(labels.map(EventSeries::new));
         }
         let (samples, ended) = self.take_samples(profiles, now);
@@ -278,7 +277,7 @@ impl EventMonitor {
     /// The longest normal wait for listed events that are slow by design. Usually zero.
     pub(crate) fn expected_wait(&self, now: Instant) -> Duration {
         let collected = lock(&self.collected);
-        self.listed()
+        self.listed
             .iter()
             .filter_map(|name| collected.profiles.get(name))
             .filter_map(|it| it.long_ack_limit(now))
@@ -287,17 +286,12 @@ impl EventMonitor {
     }
 
     fn is_listed(&self, name: &str) -> bool {
-        self.series_index(name) < self.listed().len()
+        self.series_index(name) < self.listed.len()
     }
 
     fn series_index(&self, name: &str) -> usize {
-        let listed = self.listed();
+        let listed = &self.listed;
         listed.binary_search_by_key(&name, String::as_str).unwrap_or(listed.len())
-    }
-
-    #[inline]
-    fn listed(&self) -> &[String] {
-        self.listed.get().map_or(&[], Vec::as_slice)
     }
 
     #[inline]

@@ -31,8 +31,7 @@ struct Traffic {
 
 impl Traffic {
     fn new() -> Self {
-        let monitor = EventMonitor::default();
-        monitor.set_listed_names(&["save", "a\"\\\n", "save"].map(str::to_owned));
+        let monitor = EventMonitor::new(["save", "a\"\\\n", "save"].map(str::to_owned).into());
         Self { monitor, now: Instant::now(), last_id: 0, due: BTreeSet::new(), address: None }
     }
 

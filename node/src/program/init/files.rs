@@ -248,7 +248,7 @@ fn app_unit(backend: Backend, machines: &Machines, settings: &FullConfig) -> Str
 }
 
 fn is_single(settings: &FullConfig) -> bool {
-    settings.placement == Some(Placement::Single)
+    settings.base.gateway.placement == Some(Placement::Single)
 }
 
 /// Only the active worker responds with 200 there.

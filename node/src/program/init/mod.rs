@@ -163,7 +163,8 @@ fn has_run_choice(flags: &InitFlags, folder: &Folder) -> Result<bool, Failure> {
         return Ok(true);
     }
     let path = folder.path(SETTINGS);
-    Ok(path.exists() && FullConfig::of_file(&path)?.placement == Some(Placement::Single))
+    Ok(path.exists()
+        && FullConfig::of_file(&path)?.base.gateway.placement == Some(Placement::Single))
 }
 
 /// A flag that is left out keeps the value of the last run.
@@ -220,7 +221,7 @@ fn write_settings(
     let first = SettingsChoices { has_recovery: backend == Backend::Http, ..Default::default() };
     let found = old.as_ref().map_or(first, |old| SettingsChoices {
         has_recovery: old.recovery.is_some(),
-        has_shared_state: old.placement == Some(Placement::Single),
+        has_shared_state: old.base.gateway.placement == Some(Placement::Single),
         has_tokens: old.auth.is_on(),
     });
     let was_http = folder.record.backend == Backend::Http;

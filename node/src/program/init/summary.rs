@@ -87,7 +87,7 @@ pub(super) fn describe(
 
 /// Says what the workers of this set-up do not share.
 fn workers(folder: &Folder, settings: &FullConfig) -> Option<String> {
-    let has_standbys = settings.placement == Some(Placement::Single);
+    let has_standbys = settings.base.gateway.placement == Some(Placement::Single);
     match folder.record.machines.as_ref().and_then(|it| it.app_on) {
         _ if !folder.record.backend.has_workers() => None,
         Some(address) => Some(app_machine::describe(address, has_standbys)),

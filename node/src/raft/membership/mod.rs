@@ -31,6 +31,7 @@ pub(crate) use bootstrap::pledge;
 pub(crate) use discovery::peer_discovery::{meet, note_misdirected_call};
 pub(crate) use leader::join_requests::join;
 pub(crate) use leader::leader_state::LeaderState;
+pub use leader::leader_state::SessionLimit;
 pub(crate) use leader::voters_task::remove_member;
 pub(crate) use leader::{renew, run_leader_tasks};
 pub(crate) use member::duplicate_names::duplicate_names;

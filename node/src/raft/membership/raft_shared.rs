@@ -53,8 +53,6 @@ pub(crate) struct RaftShared {
     pub(crate) version: String,
     pub(crate) cluster: ClusterConfig,
     pub(crate) settings: RaftConfig,
-    /// The setting `cluster.stall_grace`. The parcels share it.
-    pub(crate) stall_grace: Arc<OnceLock<Duration>>,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) storage: Storage,
     /// The lock is held while the identity file is written, so that this node cannot pledge itself
@@ -132,7 +130,7 @@ impl RaftShared {
     }
 
     pub(crate) fn stall_grace(&self) -> Duration {
-        self.stall_grace.get().copied().unwrap_or_default()
+        self.cluster.stall_grace
     }
 
     /// Whether the node has announced its stop, or has stopped.

@@ -176,7 +176,7 @@ impl Parcels {
         // when it wakes.
         let (mut ticks, mut idle_ticks, mut ticks_until_next) = (every(TICK), 0, 0_u32);
         ticks.reset();
-        let max_ticks = ticks_of(self.longest_stall());
+        let max_ticks = ticks_of(self.longest_stall);
         while let Some(start) = missing_from(&found, 0).filter(|_| idle_ticks < max_ticks) {
             if ticks_until_next == 0
                 && let Some(holder) = unasked.pop_front()

@@ -22,10 +22,9 @@ mod packing;
 mod patience;
 mod store;
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use bytes::Bytes;
 use flotilla_proto::parcels as proto;
 use tokio::sync::Notify;
@@ -50,8 +49,6 @@ use packing::Packing;
 use patience::Patience;
 use store::{ParcelId, ParcelStore, SWEEP_INTERVAL};
 
-pub(crate) const DEFAULT_PARCEL_BYTES: usize = 64 << 10;
-
 /// In a smaller cluster, the copy for the keeper and the fetches cost as much as the log.
 const MIN_NODES: usize = 5;
 
@@ -72,12 +69,9 @@ const SAMPLED_PACKETS: usize = 8;
 /// The recipients of this many packets tell how many nodes would fetch from a parcel.
 const COUNTED_PACKETS: usize = 32;
 
-/// When a node makes parcels, and how many it keeps.
+/// What a simulation changes about parcels. No setting does.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ParcelSettings {
-    /// The setting `raft.parcel_bytes`.
-    pub parcel_bytes: usize,
     /// The size of all parcels that the node has. Beyond it, packets go through the log.
     pub store_bytes: usize,
     pub bug: Option<ParcelBug>,
@@ -85,7 +79,7 @@ pub struct ParcelSettings {
 
 impl Default for ParcelSettings {
     fn default() -> Self {
-        Self { parcel_bytes: DEFAULT_PARCEL_BYTES, store_bytes: 256 << 20, bug: None }
+        Self { store_bytes: 256 << 20, bug: None }
     }
 }
 
@@ -107,8 +101,11 @@ pub(crate) struct Parcels {
     view: Arc<SharedState>,
     outputs: Arc<ApplyOutputs>,
     lease: Duration,
-    stall_grace: Arc<OnceLock<Duration>>,
-    settings: ArcSwap<ParcelSettings>,
+    /// For how long a node may be silent without being declared dead.
+    longest_stall: Duration,
+    /// The setting `raft.parcel_bytes`.
+    parcel_bytes: usize,
+    settings: ParcelSettings,
     /// Never held together with another lock, except for that of `view`, which comes second.
     inner: Mutex<Inner>,
     stored: Notify,
@@ -133,23 +130,27 @@ impl Parcels {
         view: Arc<SharedState>,
         outputs: Arc<ApplyOutputs>,
         lease: Duration,
-        stall_grace: Arc<OnceLock<Duration>>,
+        stall_grace: Duration,
+        parcel_bytes: usize,
+        settings: ParcelSettings,
     ) -> Self {
-        let (settings, inner, stored, served) = Default::default();
-        Self { client_pool, view, outputs, lease, stall_grace, settings, inner, stored, served }
-    }
-
-    /// For how long a node may be silent without being declared dead.
-    fn longest_stall(&self) -> Duration {
-        self.lease + self.stall_grace.get().copied().unwrap_or_default()
-    }
-
-    pub(super) fn configure(&self, settings: ParcelSettings) {
-        self.settings.store(Arc::new(settings));
+        let (inner, stored, served) = Default::default();
+        Self {
+            client_pool,
+            view,
+            outputs,
+            lease,
+            longest_stall: lease + stall_grace,
+            parcel_bytes,
+            settings,
+            inner,
+            stored,
+            served,
+        }
     }
 
     pub(crate) fn has_bug(&self, bug: ParcelBug) -> bool {
-        cfg!(feature = "planted-bugs") && self.settings.load().bug == Some(bug)
+        cfg!(feature = "planted-bugs") && self.settings.bug == Some(bug)
     }
 
     pub(super) fn stats(&self) -> ParcelStats {
@@ -190,7 +191,7 @@ impl Parcels {
         if nodes < MIN_NODES || self.view.agreed_level().get() < FeatureLevel::THIRD {
             return None;
         }
-        let parcel_bytes = self.settings.load().parcel_bytes;
+        let parcel_bytes = self.parcel_bytes;
         let min_bytes = (parcel_bytes > 0).then(|| parcel_bytes.div_ceil(nodes - 1))?;
         let keys = self.view.read_state(|state| state.session_keys().clone());
         let packing = Packing::plan(&proposal.changes, min_bytes, &keys, |namespace| {
@@ -227,7 +228,7 @@ impl Parcels {
 
     /// Puts a parcel into the store. Returns false if that is full.
     pub(super) fn keep(&self, parcel: proto::Parcel) -> bool {
-        let (id, max_bytes) = (ParcelId::from_wire(parcel.id), self.settings.load().store_bytes);
+        let (id, max_bytes) = (ParcelId::from_wire(parcel.id), self.settings.store_bytes);
         let mut inner = self.lock();
         inner.last_stored = Some(Instant::now());
         self.stored.notify_one();
@@ -285,9 +286,9 @@ impl Parcels {
                 let is_slow = slow_fetch.has_moved_within(self.lease / 3);
                 skipped = if is_slow { (skipped + 1) % MAX_EXTENSION } else { 0 };
                 if has_lease() && skipped == 0 {
-                    let (state, max_bytes) = (self.view.load(), self.settings.load().store_bytes);
+                    let (state, max_bytes) = (self.view.load(), self.settings.store_bytes);
                     let is_decided = |sender, first_seq| is_decided(&state, sender, first_seq);
-                    let max_age = self.longest_stall() + self.lease;
+                    let max_age = self.longest_stall + self.lease;
                     let dropped = self.lock().store.sweep(max_age, max_bytes, is_decided);
                     // After the lock, because freeing them takes a while.
                     drop(dropped);

@@ -86,6 +86,8 @@ impl Machines {
                 lease: Duration::from_secs(10),
                 seeds: self.seeds[..self.expect].iter().map(ToString::to_string).collect(),
                 bootstrap_expect: self.expect,
+                stall_grace: Duration::ZERO,
+                isolation_timeout: None,
                 ..ClusterConfig::default()
             },
             name: format!("n{machine}"),
@@ -96,6 +98,8 @@ impl Machines {
             threads: Threads::Own,
             disk: None,
             session_keys: SessionKeys::default(),
+            session_limit: crate::raft::SessionLimit::NONE,
+            parcels: Default::default(),
             clock: None,
         };
         (self.tune)(&mut options);

@@ -26,9 +26,8 @@ const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Io {
     /// Connects the server with its transport, which is created later. Only the first call has an
-    /// effect. [`Node`](crate::node::Node) makes this call: applications do not need it.
-    #[doc(hidden)]
-    pub fn set_transport(&self, transport: &Arc<Transport>) {
+    /// effect.
+    pub(crate) fn set_transport(&self, transport: &Arc<Transport>) {
         let _ = self.0.transport.set(Arc::downgrade(transport));
     }
 

@@ -179,8 +179,8 @@ mod tests {
         let config = Config {
             data_dir: data.path().to_owned(),
             node: NodeConfig { name: name.to_owned(), ..NodeConfig::default() },
-            listen: ListenConfig { address: any_port },
-            admin: AdminConfig { address: any_port },
+            listen: ListenConfig { address: any_port, ..Default::default() },
+            admin: AdminConfig { address: any_port, ..Default::default() },
             cluster: ClusterConfig {
                 address: any_port.to_string(),
                 seeds: seeds.to_vec(),
@@ -217,7 +217,7 @@ mod tests {
                 }
             });
         };
-        let node = Node::start_with(Arc::new(config), register).await.unwrap();
+        let node = Node::start_full(config.into(), register).await.unwrap();
         tokio::time::timeout(PATIENCE, node.ready()).await.expect("the node becomes ready");
         (node, data)
     }

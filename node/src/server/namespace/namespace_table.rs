@@ -160,11 +160,6 @@ impl Io {
         (mode, self.recovery_of(name, mode, asked.recovery))
     }
 
-    /// Gives recovery to all later namespaces that have replicated delivery.
-    pub(crate) fn recover_all_namespaces(&self, recovery: RecoveryConfig) {
-        self.0.shared_recovery.get_or_init(|| recovery);
-    }
-
     /// The recovery of a new namespace. `asked` is that of the application.
     fn recovery_of(
         &self,
@@ -172,7 +167,7 @@ impl Io {
         mode: DeliveryMode,
         asked: Option<RecoveryConfig>,
     ) -> Option<(RecoveryConfig, WindowLimit)> {
-        let shared = self.0.shared_recovery.get().copied();
+        let shared = self.0.settings.shared_recovery;
         let asked = asked.map(|mut asked| {
             asked.skip_middlewares &= shared.is_none_or(|shared| shared.skip_middlewares);
             asked

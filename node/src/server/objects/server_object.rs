@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 use super::handler_call::BoxMiddleware;
 use super::namespace_object::{NamespaceHandle, NamespaceInner, ParentInner};
 use super::socket_object::Socket;
-use crate::adapter::{Cluster, DeliveryMode, RecoveryConfig};
+use crate::adapter::{Cluster, DeliveryMode};
 use crate::auth::{Credentials, Tokens};
 use crate::limits::Rate;
 use crate::server::base::connect_gate::ConnectGate;
@@ -52,11 +52,6 @@ pub(in crate::server) struct IoInner {
     pub(in crate::server) connect_gate: ConnectGate,
     /// `None` if `session.sources` is empty: each connection then has a session of its own.
     sessions: Option<Arc<Sessions>>,
-    /// Set before the first client connects, if `auth.namespaces` is set.
-    tokens: OnceLock<Arc<Tokens>>,
-    publish_rules: OnceLock<PublishRules>,
-    /// The setting `[recovery]`. Set before the first namespace exists.
-    pub(in crate::server) shared_recovery: OnceLock<RecoveryConfig>,
     /// See `broadcast/room_names.rs`.
     prefixes_id_rooms: AtomicBool,
     pub(in crate::server) engine: Arc<Engine>,
@@ -123,11 +118,8 @@ impl Io {
                 .session
                 .is_on()
                 .then(|| Arc::new(Sessions::new(settings.session.clone()))),
-            pending_writes: PendingWrites::new(settings.session.max_bytes),
+            pending_writes: PendingWrites::new(&settings.session),
             settings,
-            tokens: OnceLock::new(),
-            publish_rules: OnceLock::new(),
-            shared_recovery: OnceLock::new(),
             prefixes_id_rooms: AtomicBool::new(false),
             engine: Arc::default(),
             transport: OnceLock::new(),
@@ -222,13 +214,8 @@ impl Io {
         self.0.settings.event_rate
     }
 
-    /// Call this before the first client connects.
-    pub(crate) fn let_clients_publish(&self, rules: PublishRules) {
-        self.0.publish_rules.get_or_init(|| rules);
-    }
-
     pub(in crate::server) fn publish_rules(&self) -> Option<&PublishRules> {
-        self.0.publish_rules.get()
+        self.0.settings.publish_rules.as_ref()
     }
 
     /// The delivery mode that the node's settings give to a namespace.
@@ -254,13 +241,8 @@ impl Io {
         self.tokens().is_some_and(|tokens| !tokens.checks(namespace, shown))
     }
 
-    /// Makes the namespaces that `tokens` guards ask for a token. Only the first call counts.
-    pub(crate) fn require_tokens(&self, tokens: Arc<Tokens>) {
-        self.0.tokens.get_or_init(|| tokens);
-    }
-
     pub(crate) fn tokens(&self) -> Option<&Arc<Tokens>> {
-        self.0.tokens.get()
+        self.0.settings.tokens.as_ref()
     }
 
     /// Called by the gateway: see `broadcast/room_names.rs`.

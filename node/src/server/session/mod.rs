@@ -405,12 +405,6 @@ impl Io {
         self.0.settings.session.max_bytes
     }
 
-    /// Sets `session.max_total_bytes`. With `ends_empty`, unused empty sessions make room.
-    pub(crate) fn limit_sessions(&self, max_total_bytes: u64, ends_empty: bool) {
-        self.pending_writes().total_limit.set(max_total_bytes);
-        self.cluster().raft().limit_sessions(max_total_bytes, ends_empty);
-    }
-
     /// Whether the cluster may create this session, unless it has it already.
     pub(in crate::server) fn check_new_session(&self, id: SessionId) -> Result<(), ErrorKind> {
         self.pending_writes().total_limit.check(self.cluster(), Some(id), 0)

@@ -105,7 +105,7 @@ impl Transport {
         tls: Option<&ClientTls>,
     ) {
         let transport = Arc::clone(self);
-        let is_proxy = self.proxy_protocol.get().is_some_and(|listed| listed.trusts(address.ip()));
+        let is_proxy = self.proxy_protocol.trusts(address.ip());
         let tls = tls.cloned();
         self.tasks.spawn(async move {
             if !transport.wait_for_turn(&stream).await {
@@ -175,7 +175,7 @@ impl Transport {
         // A client that takes longer to send a request's head or to read a response would miss its
         // heartbeat, too.
         let timeout = self.config.ping_timeout;
-        let idle_timer = IdleTimer::new(self.keep_alive.get().copied().unwrap_or(KEEP_ALIVE));
+        let idle_timer = IdleTimer::new(self.keep_alive);
         let is_secure = stream.is_tls() || source == StreamSource::TlsProxy;
         let stream = HttpStream::new(stream, timeout).checking_first_bytes(address.ip());
         let service = service_fn(move |mut request: Request<Incoming>| {

@@ -189,8 +189,8 @@ impl Transport {
         request: &Request<RequestBody>,
     ) -> Result<(Response<Full<Bytes>>, Option<Deflate>), RequestError> {
         let mut response = websocket::accept(request).ok_or(RequestError::BadRequest)?;
-        let config = self.websocket_compression.get();
-        let agreed = config.and_then(|config| negotiate(request.headers(), *config));
+        let config = self.config.websocket_compression;
+        let agreed = config.and_then(|config| negotiate(request.headers(), config));
         let (deflate, answer) = agreed.unzip();
         if let Some(answer) = answer {
             response.headers_mut().insert(header::SEC_WEBSOCKET_EXTENSIONS, answer);
@@ -403,7 +403,7 @@ impl Transport {
         request: &Request<B>,
         peer: SocketAddr,
     ) -> Result<(), ExceededRate> {
-        let Some(rates) = self.connection_rates.get() else { return Ok(()) };
+        let Some(rates) = &self.connection_rates else { return Ok(()) };
         let address = self.client_address(request.headers(), peer);
         let mut rates = rates.lock().expect("nothing panics while it counts");
         rates.admit(address.ip(), Instant::now())
@@ -414,7 +414,7 @@ impl Transport {
         let trust = &self.config.trust_proxy;
         let forwarded_for = texts(headers, "x-forwarded-for");
         let forwarded_for = forwarded_for.iter().map(|value| &**value);
-        if worker_proxy::is_proven(headers, self.proxy_secret.get()) {
+        if worker_proxy::is_proven(headers, self.proxy_secret.as_ref()) {
             trust.client_of_proxy(peer, forwarded_for)
         } else {
             trust.client(peer, forwarded_for)
@@ -434,7 +434,7 @@ impl Transport {
         let mut headers = headers
             .map(|(name, value)| (name.as_str().into(), header_text(value.as_bytes()).into()))
             .collect();
-        let is_from_worker = worker_proxy::is_proven(request.headers(), self.proxy_secret.get());
+        let is_from_worker = worker_proxy::is_proven(request.headers(), self.proxy_secret.as_ref());
         worker_proxy::restore_headers(&mut headers, is_from_worker);
         let forwarded_proto = texts(request.headers(), "x-forwarded-proto");
         let is_stream_secure = extensions.remove::<Secure>().is_some();

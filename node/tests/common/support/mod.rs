@@ -189,16 +189,31 @@ impl Node {
         limits: OutboxLimits,
         pages: Pages,
     ) -> Self {
-        config.check().unwrap();
+        Self::with_keep_alive(config, limits, pages, Duration::from_secs(75)).await
+    }
+
+    pub(crate) async fn with_keep_alive(
+        engine: EngineConfig,
+        outbox: OutboxLimits,
+        pages: Pages,
+        keep_alive: Duration,
+    ) -> Self {
+        engine.check().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let echo = Arc::new(Echo::default());
         let tasks = TaskTracker::new();
         let shutdown = CancellationToken::new();
         let transport = Transport::new(
-            config,
+            flotilla::transport::TransportSettings {
+                engine,
+                outbox,
+                keep_alive,
+                rates: Default::default(),
+                proxy_protocol: Default::default(),
+                proxy_secret: None,
+            },
             NODE,
-            limits,
             Arc::new(EchoAccept(Arc::clone(&echo))),
             pages,
             tasks.clone(),

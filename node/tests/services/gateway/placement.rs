@@ -10,7 +10,7 @@ use crate::common::client::Client;
 use crate::common::{TestNode, start_full};
 
 pub(super) async fn start_two(placement: Option<Placement>) -> [TestNode; 2] {
-    start_two_with(|config| config.placement = placement.clone()).await
+    start_two_with(|config| config.base.gateway.placement = placement.clone()).await
 }
 
 /// The second node is the first of the cluster.
@@ -147,9 +147,9 @@ async fn all_connections_of_a_key_have_one_epoch_until_it_moves() {
 #[tokio::test]
 async fn namespaces_of_one_connection_can_have_different_workers() {
     let nodes = start_two_with(|config| {
-        config.placement = Some(Placement::Namespace);
+        config.base.gateway.placement = Some(Placement::Namespace);
         // So the first worker gets the question about the namespace.
-        config.prefer_own_workers = Some(true);
+        config.base.gateway.prefer_own_workers = Some(true);
     })
     .await;
     let mut workers = [named(&nodes[0], "first").await, named(&nodes[1], "second").await];

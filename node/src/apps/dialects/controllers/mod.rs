@@ -24,7 +24,7 @@
 //!
 //! | Application in LoopBack | Flotilla |
 //! | --- | --- |
-//! | `new SocketIoApplication(config)` | `ControllerApplication::new(config, register)` |
+//! | `new SocketIoApplication(config)` | `ControllerApplication::new_full(config, register)` |
 //! | `app.start()`, `app.stop()` | `app.start().await`, `app.stop().await` |
 //! | `server.url`, `server.listening` | `app.url()`, `app.is_listening()` |
 //! | `server.controller(C)` | `server.controller::<C>()?`, which also binds it to its namespace |

@@ -21,6 +21,8 @@ pub struct AdminUiConfig {
     /// The directory `ui/dist` of the npm package `@socket.io/admin-ui`. By default, the node
     /// serves the files that the build has put into the program.
     pub dir: Option<PathBuf>,
+    /// Adds the application `admin` to `apps`.
+    pub enabled: bool,
 }
 
 /// How much admins see.
@@ -45,6 +47,7 @@ impl Default for AdminUiConfig {
             mode: AdminUiMode::default(),
             readonly: false,
             dir: None,
+            enabled: false,
         }
     }
 }

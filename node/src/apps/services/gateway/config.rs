@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
 
+use super::placement::Placement;
 use crate::apps::services::keys;
 use crate::engineio::InvalidSetting;
 use crate::server::Secret;
@@ -43,6 +44,13 @@ pub struct GatewayConfig {
     pub max_message_bytes: usize,
     /// The largest `socket.data`, as JSON text.
     pub max_data_bytes: usize,
+    /// Which clients must have the same worker.
+    pub placement: Option<Placement>,
+    /// Whether the application runs as one process.
+    pub one_process: bool,
+    /// Whether new clients go to the workers of this node, if it has any. By default, that depends
+    /// on the delivery mode and the load.
+    pub prefer_own_workers: Option<bool>,
 }
 
 const LONGEST_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
@@ -65,6 +73,9 @@ impl Default for GatewayConfig {
             max_waiting_bytes: 1 << 20,
             max_message_bytes: LARGEST_MESSAGE_BYTES,
             max_data_bytes: 16 << 10,
+            placement: None,
+            one_process: false,
+            prefer_own_workers: None,
         }
     }
 }

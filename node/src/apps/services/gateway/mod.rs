@@ -177,17 +177,12 @@ pub(crate) struct NodeDetails {
     pub(crate) lease: Duration,
     /// How fast the clients of a node that stops may reconnect.
     pub(crate) drain_pace: Pace,
-    pub(crate) placement: Option<Placement>,
-    /// The setting `gateway.one_process`.
-    pub(crate) has_one_process: bool,
     /// Whether the admin UI has taken its namespace.
     pub(crate) has_admin_ui: bool,
     /// Whether the node belongs to `flotilla dev` or `flotilla try`.
     pub(crate) is_for_development: bool,
     /// Set if the node belongs to `flotilla try`.
     pub(crate) trial: Option<TrialOptions>,
-    /// The setting `gateway.prefer_own_workers`.
-    pub(crate) prefers_own_workers: Option<bool>,
     /// Whether `presence.notify` is `application`.
     pub(crate) notifies_workers: bool,
     /// The settings that workers compare with their own options.
@@ -208,7 +203,7 @@ impl Gateway {
         io.prefix_id_rooms();
         let config = Arc::new(config);
         let cluster = io.cluster().clone();
-        let choice = WorkerChoice::of(node.prefers_own_workers);
+        let choice = WorkerChoice::of(config.prefer_own_workers);
         let ends = EndOrder::new(node.lease).with_stall_grace(cluster.raft().stall_grace());
         let router = Router::new(config.clone(), choice, ends, Instant::now());
         let signals = Arc::<Signals>::default();
@@ -240,7 +235,7 @@ impl Gateway {
                 gateway.handle_notice(from, payload);
             }
         });
-        if gateway.node.placement.is_some() {
+        if gateway.config.placement.is_some() {
             io.cluster().spawn(gateway.clone().place_connections());
         }
         io.cluster().spawn(gateway.clone().query_ends());

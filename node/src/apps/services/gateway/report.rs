@@ -141,7 +141,7 @@ impl Gateway {
             // A reloader such as nodemon kills the worker at each save.
             recent_losses: if self.node.trial.is_some() { 0 } else { recent_losses },
             last_loss,
-            has_one_process: self.node.has_one_process,
+            has_one_process: self.config.one_process,
         }
     }
 
@@ -155,7 +155,7 @@ impl Gateway {
         let paused = router.table.queues().filter(|queue| queue.is_paused());
         NodeGauges {
             workers: own as u64,
-            has_one_process: self.node.has_one_process,
+            has_one_process: self.config.one_process,
             remote_workers: (router.workers.unreleased().count() - own) as u64,
             worker_sockets: router.table.socket_count() as u64,
             worker_pending_frames: router.workers.pending_items(),

@@ -5,16 +5,10 @@ use std::time::Duration;
 
 pub use super::planted::GatewayBug;
 use super::{Gateway, GatewayConfig, NodeDetails, Placement, lock};
-use crate::backbone::Backbone;
 use crate::net::BoxedIo;
 use crate::raft::config::ClusterConfig;
 use crate::server::Io;
 use crate::transport::Pace;
-
-/// Sets `cluster.stall_grace`, beside the default lease.
-pub fn set_stall_grace(backbone: &Backbone, grace: Duration) {
-    backbone.outlast_stalls(ClusterConfig::default().lease, grace);
-}
 
 /// For all nodes of this thread: calls for more sockets than `size` have slices, which visit at most
 /// as many. And this many ends of sockets are proposed at once.
@@ -36,7 +30,7 @@ pub struct SimulatedGateway(Arc<Gateway>);
 
 impl SimulatedGateway {
     pub fn start(io: &Io, placement: Option<Placement>) -> Self {
-        let config = GatewayConfig::default();
+        let config = GatewayConfig { placement, ..GatewayConfig::default() };
         let node = NodeDetails {
             has_admin_ui: false,
             is_for_development: false,
@@ -49,9 +43,6 @@ impl SimulatedGateway {
             tls: None,
             lease: ClusterConfig::default().lease,
             drain_pace: Pace { rate: None, limit: Duration::ZERO },
-            placement,
-            has_one_process: false,
-            prefers_own_workers: None,
             notifies_workers: false,
             settings: serde_json::Value::Null,
             written_settings: Vec::new(),

@@ -125,13 +125,14 @@ async fn build(
     let (quorum_sender, quorum_watch) = watch::channel(QuorumWatch::default());
     let (leader_sender, known_leader) = watch::channel(KnownLeader::default());
     let proposals = ProposalQueue::new(queue_limits(&options.raft), agreed_level);
-    let stall_grace = Arc::new(OnceLock::new());
     let parcels = Arc::new(Parcels::new(
         client_pool.clone(),
         view.clone(),
         outputs.clone(),
         options.cluster.lease,
-        stall_grace.clone(),
+        options.cluster.stall_grace,
+        options.raft.parcel_bytes,
+        options.parcels,
     ));
     let shared = Arc::new(RaftShared {
         me: identity.node,
@@ -158,7 +159,7 @@ async fn build(
         proposals,
         parcels,
         quorum_watch,
-        leader_state: LeaderState::new(options.cluster.lease),
+        leader_state: LeaderState::new(options.cluster.lease, options.session_limit),
         has_left: CancellationToken::new(),
         seen: Mutex::default(),
         callers: Mutex::default(),
@@ -174,7 +175,6 @@ async fn build(
         handed_over_term: AtomicU64::new(u64::MAX),
         cluster: options.cluster,
         settings: options.raft,
-        stall_grace,
     });
     spawn_tasks(&shared, leader_sender, quorum_sender, compaction, &tasks, stop);
     Ok(shared)

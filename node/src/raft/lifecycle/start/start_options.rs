@@ -7,6 +7,8 @@ use crate::errors::FULL_DISK_REMEDY;
 use crate::net::Dialer;
 use crate::raft::base::cluster_clock::Clock;
 use crate::raft::config::{ClusterConfig, InvalidRaftSetting, RaftConfig};
+use crate::raft::membership::SessionLimit;
+use crate::raft::parcels::ParcelSettings;
 use crate::raft::storage::MemoryDisk;
 use crate::state::SessionKeys;
 
@@ -37,6 +39,8 @@ pub struct Options {
     pub disk: Option<MemoryDisk>,
     /// The session keys that applications often filter by. This node keeps an index of them.
     pub session_keys: SessionKeys,
+    pub session_limit: SessionLimit,
+    pub parcels: ParcelSettings,
     /// Used in place of the system clock.
     pub clock: Option<Clock>,
 }

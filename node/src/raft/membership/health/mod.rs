@@ -78,11 +78,6 @@ impl Raft {
         self.shared.contacts.links.get_or_init(|| Box::new(links));
     }
 
-    /// Sets `cluster.isolation_timeout`. Only the first call counts.
-    pub(crate) fn set_isolation_timeout(&self, timeout: Duration) {
-        self.shared.health.isolation_timeout.get_or_init(|| timeout);
-    }
-
     /// For how long the disk has hung, if the cluster works without this node.
     pub(crate) fn disk_hung_for(&self) -> Option<Duration> {
         self.shared.is_out_with_hung_disk().then(|| self.shared.disk.open_for())
@@ -97,10 +92,6 @@ impl Raft {
             OutOfService::Sick(sickness) => format!("{sickness:?}"),
             OutOfService::LogStuck | OutOfService::BrokenLink => format!("{cause:?}"),
         })
-    }
-
-    pub fn simulate_isolation_timeout(&self, timeout: Duration) {
-        self.set_isolation_timeout(timeout);
     }
 }
 
@@ -149,7 +140,7 @@ impl HealthCheck<'_> {
 
         let reached = answers.iter().map(|answer| &answer.node).chain([&shared.me]);
         let is_isolated = reached.filter(|node| voters.contains(node)).count() * 2 <= voters.len();
-        let timeout = shared.health.isolation_timeout.get().copied().filter(|_| is_isolated);
+        let timeout = shared.cluster.isolation_timeout.filter(|_| is_isolated);
         let peers: Vec<_> = answers.iter().map(|answer| answer.health).collect();
         let leader = shared.known_leader.borrow().id();
         let has_answered = |node| node == shared.me || answers.iter().any(|it| it.node == node);

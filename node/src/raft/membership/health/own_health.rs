@@ -1,7 +1,6 @@
 //! Holds the one state that says whether this node is out of service, and its causes.
 
-use std::sync::{Mutex, MutexGuard, OnceLock};
-use std::time::Duration;
+use std::sync::{Mutex, MutexGuard};
 
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -50,7 +49,6 @@ pub(crate) struct OwnHealth {
     lag: Mutex<Lag>,
     causes: Mutex<Causes>,
     pub(super) out_of_service: watch::Sender<Option<OutOfService>>,
-    pub(super) isolation_timeout: OnceLock<Duration>,
 }
 
 impl OwnHealth {
@@ -121,6 +119,8 @@ impl OwnHealth {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]

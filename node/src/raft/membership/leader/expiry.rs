@@ -26,10 +26,10 @@ pub(super) async fn expire_sessions(shared: &RaftShared) {
         let Some(now_ms) = leader_time(shared) else { continue };
         in_steps(shared, |state| state.sessions_to_expire(now_ms).take(SESSIONS_AT_ONCE).collect())
             .await;
-        let wanted_bytes = shared.leader_state.max_sessions_bytes() / 2;
+        let wanted_bytes = shared.leader_state.session_limit.max_total_bytes / 2;
         in_steps(shared, |state| state.sessions_to_free(now_ms, wanted_bytes, SESSIONS_AT_ONCE))
             .await;
-        if shared.leader_state.ends_empty_sessions() {
+        if shared.leader_state.session_limit.ends_empty {
             let step = |state: &State| {
                 state.empty_sessions_to_free(now_ms, wanted_bytes, SESSIONS_AT_ONCE)
             };

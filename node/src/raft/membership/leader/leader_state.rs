@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -16,6 +15,20 @@ use super::leader_notes::LeaderNotes;
 use super::leases::Leases;
 use crate::state::NodeId;
 
+/// When the leader ends unused sessions early, to make room for new ones.
+#[derive(Clone, Copy, Debug)]
+pub struct SessionLimit {
+    /// The setting `session.max_total_bytes`.
+    pub max_total_bytes: u64,
+    /// Whether empty sessions may end early too.
+    pub ends_empty: bool,
+}
+
+impl SessionLimit {
+    #[cfg(test)]
+    pub(crate) const NONE: Self = Self { max_total_bytes: u64::MAX, ends_empty: false };
+}
+
 /// Shared by the leader's tasks and the gRPC calls of other nodes.
 pub(crate) struct LeaderState {
     leases: Mutex<Leases>,
@@ -28,9 +41,7 @@ pub(crate) struct LeaderState {
     /// Until then, no member that is still running is declared dead. The health check sets it while
     /// this leader may be the faulty node.
     grace: Mutex<Instant>,
-    /// `session.max_total_bytes`.
-    max_sessions_bytes: AtomicU64,
-    ends_empty_sessions: AtomicBool,
+    pub(super) session_limit: SessionLimit,
     /// Makes the leader check at once whether the membership should change.
     pub(super) membership_review: Notify,
     /// The same for the feature level.
@@ -42,7 +53,7 @@ pub(crate) struct LeaderState {
 }
 
 impl LeaderState {
-    pub(crate) fn new(lease: Duration) -> Self {
+    pub(crate) fn new(lease: Duration, session_limit: SessionLimit) -> Self {
         Self {
             leases: Mutex::new(Leases::new(lease)),
             known_levels: Mutex::default(),
@@ -50,25 +61,11 @@ impl LeaderState {
             broken_links: Mutex::new(BrokenLinks::new(lease)),
             failed_changes: Mutex::default(),
             grace: Mutex::new(Instant::now()),
-            max_sessions_bytes: AtomicU64::new(u64::MAX),
-            ends_empty_sessions: AtomicBool::new(false),
+            session_limit,
             membership_review: Notify::new(),
             level_review: Notify::new(),
             membership_change: tokio::sync::Mutex::new(()),
         }
-    }
-
-    pub(crate) fn limit_sessions(&self, max_bytes: u64, ends_empty: bool) {
-        self.ends_empty_sessions.store(ends_empty, Ordering::Relaxed);
-        self.max_sessions_bytes.store(max_bytes, Ordering::Relaxed);
-    }
-
-    pub(super) fn ends_empty_sessions(&self) -> bool {
-        self.ends_empty_sessions.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn max_sessions_bytes(&self) -> u64 {
-        self.max_sessions_bytes.load(Ordering::Relaxed)
     }
 
     /// See [`LeaderNotes::worst_member`].

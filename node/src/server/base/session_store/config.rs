@@ -36,6 +36,8 @@ pub struct SessionConfig {
     /// The session keys that emits often filter by. With an index, an emit does not look at every
     /// socket.
     pub index: Vec<String>,
+    /// The memory for all sessions of the cluster, on each node.
+    pub max_total_bytes: u64,
 }
 
 impl Default for SessionConfig {
@@ -51,6 +53,8 @@ impl Default for SessionConfig {
             auth_field: "session".to_owned(),
             query_parameter: "session".to_owned(),
             index: Vec::new(),
+            // About a million sessions with a few keys.
+            max_total_bytes: 1 << 30,
         }
     }
 }

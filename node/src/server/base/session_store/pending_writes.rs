@@ -10,6 +10,7 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use tracing::error;
 
+use super::config::SessionConfig;
 use super::pending_session::{
     Done, Edit, FinishedEdits, MAX_TRIES, NewValue, Object, PendingSession, Write, queue_behind,
 };
@@ -35,8 +36,12 @@ pub(crate) struct PendingWrites {
 }
 
 impl PendingWrites {
-    pub(in crate::server) fn new(max_bytes: usize) -> Self {
-        Self { sessions: Mutex::default(), max_bytes, total_limit: TotalLimit::default() }
+    pub(in crate::server) fn new(config: &SessionConfig) -> Self {
+        Self {
+            sessions: Mutex::default(),
+            max_bytes: config.max_bytes,
+            total_limit: TotalLimit(config.max_total_bytes),
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {

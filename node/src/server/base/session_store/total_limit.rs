@@ -6,8 +6,6 @@
 //! The sessions of a dead node's connections do not count, up to the size of the limit. Their
 //! clients log in again before the leader can end them.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use tracing::warn;
 
 use crate::adapter::Cluster;
@@ -16,27 +14,15 @@ use crate::limits::WarningLimit;
 use crate::metrics::CLIENT_LIMITS;
 use crate::state::{SessionId, State};
 
-/// The default of `session.max_total_bytes`: about a million sessions with a few keys.
-pub(crate) const DEFAULT_TOTAL_BYTES: u64 = 1 << 30;
-
 /// A session with a longer JSON text is large.
 const SMALL_BYTES: usize = 4 << 10;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
 
-pub(crate) struct TotalLimit(AtomicU64);
-
-impl Default for TotalLimit {
-    fn default() -> Self {
-        Self(AtomicU64::new(DEFAULT_TOTAL_BYTES))
-    }
-}
+/// The setting `session.max_total_bytes`.
+pub(crate) struct TotalLimit(pub(super) u64);
 
 impl TotalLimit {
-    pub(crate) fn set(&self, max_bytes: u64) {
-        self.0.store(max_bytes, Ordering::Relaxed);
-    }
-
     /// The size of all sessions from which none may grow to a text of this length.
     pub(crate) fn for_text_of(&self, cluster: &Cluster, bytes: usize) -> u64 {
         let limit = self.without_dead_nodes(bytes);
@@ -50,7 +36,7 @@ impl TotalLimit {
     }
 
     fn without_dead_nodes(&self, bytes: usize) -> u64 {
-        let max_bytes = self.0.load(Ordering::Relaxed);
+        let max_bytes = self.0;
         if bytes > SMALL_BYTES { max_bytes / 2 } else { max_bytes }
     }
 
@@ -62,7 +48,7 @@ impl TotalLimit {
         session: Option<SessionId>,
         bytes: usize,
     ) -> Result<(), ErrorKind> {
-        let (max_bytes, limit) = (self.0.load(Ordering::Relaxed), self.without_dead_nodes(bytes));
+        let (max_bytes, limit) = (self.0, self.without_dead_nodes(bytes));
         let grows = |state: &State| {
             session.and_then(|id| state.session_row(id)).is_none_or(|row| bytes > row.text().len())
         };

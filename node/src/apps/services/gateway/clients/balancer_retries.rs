@@ -29,7 +29,7 @@ impl Gateway {
     /// Counts the refusal.
     pub(super) fn leaves_to_other_node(&self, handshake: &Handshake) -> bool {
         let is_restarting = handshake.headers.iter().any(|(name, _)| &**name == HEADER)
-            && self.node.placement.is_none()
+            && self.config.placement.is_none()
             && self.seconds_without_worker.load(Ordering::Relaxed) < RESTART_SECONDS
             && !self.has_staying_worker();
         let leaves = is_restarting && {

@@ -23,7 +23,7 @@ impl Gateway {
         let Some(any) = self.router().workers.available(Instant::now()) else {
             return CheckingWorker::Missing;
         };
-        if self.node.placement != Some(Placement::Single) {
+        if self.config.placement != Some(Placement::Single) {
             return CheckingWorker::Found(any);
         }
         let place = self.io.cluster().raft().read_state(|state| state.place_of(SINGLE_KEY));

@@ -46,7 +46,7 @@ impl Gateway {
                         uses.asked.remove(&bucket);
                     }
                 }
-                _ = reports.tick(), if self.node.placement.is_some() => {
+                _ = reports.tick(), if self.config.placement.is_some() => {
                     unlisted = self.report_uses(&mut uses);
                 }
             }
@@ -64,7 +64,7 @@ impl Gateway {
 
     /// The one key of [`Placement::Single`] is in use even without clients, and is never freed.
     fn has_many_keys(&self) -> bool {
-        self.node.placement.as_ref().is_some_and(|placement| *placement != Placement::Single)
+        self.config.placement.as_ref().is_some_and(|placement| *placement != Placement::Single)
     }
 
     /// Releases the buckets without connections. Returns the buckets to ask for.

@@ -14,7 +14,7 @@ impl Gateway {
     /// `events` is a JSON array. Resolves when the handler has returned.
     pub(crate) async fn send_presence(&self, events: ByteString) -> Result<(), Failure> {
         // A standby has not got the application's state.
-        let active = (self.node.placement == Some(Placement::Single))
+        let active = (self.config.placement == Some(Placement::Single))
             .then(|| self.io.cluster().raft().read_state(|state| state.place_of(SINGLE_KEY)));
         let (sender, answer) = oneshot::channel();
         let agent = active.flatten().map(|place| place.agent);

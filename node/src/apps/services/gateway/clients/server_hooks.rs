@@ -467,7 +467,7 @@ impl Gateway {
             Some(_) => self.io.cluster().raft().applied_index(),
             None => socket.adapter().claim_holds_at(socket.recipient()).unwrap_or(OLDEST_CLAIM),
         };
-        let placement = self.node.placement.as_ref();
+        let placement = self.config.placement.as_ref();
         let key = placement.and_then(|it| it.key_of(socket.namespace_name(), socket.handshake()));
         let awaits_ends = socket.recovered() && placement != Some(&Placement::Single);
         #[cfg(feature = "planted-bugs")]

@@ -210,7 +210,7 @@ impl Gateway {
             // Without this, a worker of 0.1.11 behaves like 0.1.4.
             "compatibility": "0.1.9",
             "presence": node.notifies_workers,
-            "placement": node.placement.as_ref().map(Placement::kind),
+            "placement": self.config.placement.as_ref().map(Placement::kind),
             "takeover": self.takeover(),
             "settings": node.settings,
             "silence_ms": (node.lease + self.stall_grace() + SILENCE_MARGIN).as_millis() as u64,
@@ -226,7 +226,7 @@ impl WorkerAgent {
         let has_moved = state.is_some();
         if let Some(state) = state {
             self.import_state(state);
-            if self.link.hello.lease && self.link.gateway.node.placement.is_some() {
+            if self.link.hello.lease && self.link.gateway.config.placement.is_some() {
                 // The worker may still have the longest lease, from its previous node.
                 self.listing.keys.renew(Duration::MAX, Instant::now());
             }

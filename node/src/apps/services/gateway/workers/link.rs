@@ -105,6 +105,7 @@ impl Link {
     /// to other workers already.
     pub(super) fn may_write(&self) -> bool {
         let status = || self.cluster.raft().current_status();
-        self.gateway.node.placement.is_none() || !matches!(status(), Status::Fenced | Status::Down)
+        self.gateway.config.placement.is_none()
+            || !matches!(status(), Status::Fenced | Status::Down)
     }
 }

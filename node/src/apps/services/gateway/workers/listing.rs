@@ -46,7 +46,7 @@ impl WorkerListing {
         let receipt = propose_step(link, WorkerStep::Up { name, application, program, data });
         self.keys.handle_listed();
         // With this choice, the first lease has the worker's role. After a failure, a tick repeats it.
-        let chooses = link.hello.lease && link.gateway.node.placement == Some(Placement::Single);
+        let chooses = link.hello.lease && link.gateway.config.placement == Some(Placement::Single);
         let choice = chooses.then(|| link.cluster.raft().proposals().enqueue(choose_active()));
         let listed = futures_util::future::join(receipt, OptionFuture::from(choice));
         match tokio::time::timeout(LISTING_TIMEOUT, listed).await.map(|(outcome, _)| outcome) {
@@ -91,7 +91,7 @@ impl WorkerListing {
 
     /// Called with each tick.
     pub(super) fn renew_lease(&mut self, link: &mut Link) {
-        let Some(placement) = &link.gateway.node.placement else { return };
+        let Some(placement) = &link.gateway.config.placement else { return };
         let is_single = *placement == Placement::Single;
         let node_lease = link.cluster.raft().lease_left();
         if !link.hello.lease || node_lease.is_zero() || link.outage.has_node_ended() {

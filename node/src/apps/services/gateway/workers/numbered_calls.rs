@@ -56,7 +56,7 @@ impl Link {
             return true;
         }
         let link = CallerLink { process: self.process, number: hello.link };
-        let holder = self.gateway.node.placement.is_some().then(|| self.holder_name());
+        let holder = self.gateway.config.placement.is_some().then(|| self.holder_name());
         let up = CallerUp { link, agent: self.id, sent: hello.sent, holder };
         let previous = raft.read_state(|state| state.caller(link.process));
         self.calls.follows_restart = raft.is_single_node()

@@ -99,7 +99,7 @@ impl Channels {
         }
         let now = Instant::now();
         // The next process starts only after this one, so all clients would wait for a sleeping one.
-        let awaits_client = !link.gateway.node.has_one_process;
+        let awaits_client = !link.gateway.config.one_process;
         let delay = link.phase.plan_close(awaits_client, now);
         if link.phase.paces_closes() {
             link.gateway.wait_for_workers_until(now + delay + TIME_AFTER_CLOSE);

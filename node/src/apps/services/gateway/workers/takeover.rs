@@ -21,7 +21,7 @@ impl Gateway {
     /// The field `takeover` of `welcome`.
     pub(super) fn takeover(&self) -> Option<&'static str> {
         let kind = if self.node.is_for_development { "warn" } else { "restart" };
-        (self.node.placement == Some(Placement::Single)).then_some(kind)
+        (self.config.placement == Some(Placement::Single)).then_some(kind)
     }
 
     fn has_link(&self, agent: u64) -> bool {
