@@ -20,7 +20,7 @@ from copy_docs import ROOT, relink
 from navigation import DOCS, Entry
 
 HERE = Path(__file__).resolve().parent
-OPENAPI = ROOT / "node/src/apps/services/push/openapi.json"
+OPENAPI = ROOT / "node/src/push/openapi.json"
 # Pages that exist only in the site. They end the group that has the settings.
 HTTP_API = DOCS / "http-api.md"
 RUST_API = DOCS / "rust-api.md"

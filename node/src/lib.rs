@@ -26,52 +26,49 @@
 //! Paths that this documentation does not show are internals. `docs/ARCHITECTURE.md` explains
 //! them.
 
-pub mod application;
-pub mod apps;
 pub mod config;
-pub mod extractors;
-pub mod limits;
-pub mod net;
 pub mod node;
 pub mod prelude;
-pub mod scheduling;
 pub mod server;
-pub mod socketio;
-pub mod telemetry;
-pub mod testing;
+
+pub use node::{application, telemetry, testing};
+pub use protocol::socketio;
+pub use server::extractors;
+pub use util::{limits, net, scheduling};
+
+/// The dialects in which applications can be written, and the built-in applications.
+pub mod apps {
+    pub use crate::dialects::{api, controllers, routes};
+    pub use crate::node::demo::{conformance, relay};
+    pub use crate::operations::admin_ui;
+    pub use crate::{gateway, push};
+}
 
 // Internals, for the tests, the fuzzers, the benchmarks and the simulation. They can change.
 #[doc(hidden)]
 pub mod adapter;
 #[doc(hidden)]
-pub mod admin;
+pub mod gateway;
 #[doc(hidden)]
-pub mod backbone;
-#[doc(hidden)]
-pub mod engineio;
-#[doc(hidden)]
-pub mod metrics;
+pub mod push;
 #[doc(hidden)]
 pub mod raft;
-#[doc(hidden)]
-pub mod random;
 #[doc(hidden)]
 pub mod state;
 #[doc(hidden)]
 pub mod transport;
+#[doc(hidden)]
+pub use {adapter::backbone, protocol::engineio, util::metrics, util::random};
 
-mod auth;
-mod errors;
-mod fairness;
-mod interim_log;
-mod peers;
+mod dialects;
+mod operations;
 mod program;
-mod system;
-mod ticks;
+mod protocol;
+mod util;
 
 // In `server` or `prelude`, these common names would clash with the glob imports of programs.
-pub use errors::ErrorKind;
 pub use server::error::Error;
+pub use util::errors::ErrorKind;
 
 pub use program::{Program, ProgramResult, main};
 

@@ -5,8 +5,8 @@
 
 pub use crate::config::{Config, DeliveryMode, FullConfig, RecoveryConfig};
 pub use crate::node::Node;
+pub use crate::protocol::socketio::Binary;
 pub use crate::server::{
     Ack, AckError, Args, Auth, ConnectError, Data, EmitError, EventName, ExtractError, Io,
     NamespaceHandle, Operator, Reason, ServerEvent, Session, SessionError, Socket, SocketId,
 };
-pub use crate::socketio::Binary;

@@ -15,7 +15,7 @@ import { milliseconds } from "../lib/milliseconds.mjs";
 import { parser } from "../lib/parser.mjs";
 import { printVersions } from "../lib/versions.mjs";
 
-const pagePart = (name) => readFileSync(new URL(`../../../node/src/apps/services/relay/${name}`, import.meta.url), "utf8");
+const pagePart = (name) => readFileSync(new URL(`../../../node/src/node/demo/relay/${name}`, import.meta.url), "utf8");
 /** As `CHAT_PAGE` of the node. */
 const PAGE = `${pagePart("head.html")}${pagePart("demo.html")}<script>\n${pagePart("demo_page.js")}</script>\n</html>\n`;
 

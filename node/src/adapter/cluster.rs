@@ -31,14 +31,16 @@ use super::peer_lags::PeerLags;
 use super::recovery::{RecoveryConfig, WindowLimit};
 use super::socket_ends::SocketEnds;
 use super::unconfirmed_packets::UnconfirmedPackets;
-use crate::fairness::step_size;
-use crate::limits::WarningLimit;
-use crate::metrics::events::EventMonitor;
-use crate::metrics::waits::HandlerWaits;
-use crate::peers::{Broadcast, Inbound, Message, Peers, SendError, ack_with_socket, split_ack};
+use crate::adapter::peers::{
+    Broadcast, Inbound, Message, Peers, SendError, ack_with_socket, split_ack,
+};
+use crate::protocol::socketio::Payload;
 use crate::raft::{Raft, UnhandledBatches};
-use crate::socketio::Payload;
 use crate::state::{FeatureLevel, Namespace, NodeId, PresenceRooms, SessionFilter, State, Target};
+use crate::util::fairness::step_size;
+use crate::util::limits::WarningLimit;
+use crate::util::metrics::events::EventMonitor;
+use crate::util::metrics::waits::HandlerWaits;
 
 /// The settings that the adapters of a node share.
 #[derive(Default)]

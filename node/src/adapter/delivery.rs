@@ -29,7 +29,7 @@ use super::namespace::fan_out::{Outgoing, OutgoingEvents};
 use super::observer::SocketChange;
 use super::packets::emit_flags::EmitFlags;
 use super::tickets::{Redeemed, RedeemedTickets, has_ticket};
-use crate::peers::Broadcast;
+use crate::adapter::peers::Broadcast;
 use crate::raft::{Delivery, DeliveryBatch, DeliveryEvent, MAX_EXTENSION, Status};
 use crate::state::{
     Effect, LogPosition, NodeId, Owner, PacketRun, PlainPacket, RoomAction, Target,

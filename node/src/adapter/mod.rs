@@ -21,6 +21,7 @@
 //! - `node_messages`: questions, calls and notices between nodes.
 
 mod acks;
+pub mod backbone;
 mod cluster;
 mod delivery;
 mod delivery_queues;
@@ -31,6 +32,7 @@ mod observer;
 mod paced_ends;
 mod packets;
 mod peer_lags;
+pub(crate) mod peers;
 mod postponed_ends;
 mod recovery;
 mod socket_end;
@@ -38,7 +40,7 @@ mod socket_ends;
 mod tickets;
 mod unconfirmed_packets;
 
-pub use crate::peers::Question;
+pub use crate::adapter::peers::Question;
 pub use acks::Answers;
 pub use acks::ack_collectors::AnswersFuture;
 pub(crate) use acks::moved_acks::AckDiversion;

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::socket_end::SocketEnd;
-use crate::fairness::step_size;
 use crate::state::SocketId;
+use crate::util::fairness::step_size;
 
 /// This many ends take about 1 ms to apply. An emit may wait for two batches of each node.
 const ENDS_AT_ONCE: usize = 64;

@@ -1,7 +1,7 @@
 //! Keeps the refused ends of sockets, and decides when they need a retry.
 
 use super::socket_end::SocketEnd;
-use crate::errors::ErrorKind;
+use crate::util::errors::ErrorKind;
 
 /// Changes that end or detach a socket, and that were refused. While there are any, a retry is
 /// scheduled.

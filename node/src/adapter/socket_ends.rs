@@ -10,9 +10,9 @@ use tokio_util::task::TaskTracker;
 use super::paced_ends::PacedEnds;
 use super::postponed_ends::PostponedEnds;
 use super::socket_end::SocketEnd;
-use crate::errors::ErrorKind;
 use crate::raft::{Raft, Receipt, Status};
 use crate::state::SocketId;
+use crate::util::errors::ErrorKind;
 
 /// How long to wait before a refused proposal is repeated. This applies to the ends of sockets,
 /// and to claims that reclaim sockets.

@@ -14,14 +14,14 @@ use hashbrown::HashSet;
 use tracing::warn;
 
 use super::local::Local;
-use crate::engineio::ServerCause;
-use crate::limits::WarningLimit;
-use crate::metrics;
+use crate::protocol::engineio::ServerCause;
 use crate::raft::{DeliveryBatch, DeliveryEvent, ParcelBug, Raft, WantedPackets};
 use crate::state::{
     Effect, Namespace, NodeId, Owner, PacketTexts, SessionValue, SocketId, TargetHash, Ticket,
     node_hash, room_hash,
 };
+use crate::util::limits::WarningLimit;
+use crate::util::metrics;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
-use crate::errors::write_with_causes;
+use crate::util::errors::write_with_causes;
 
 /// A wrong setting: which one it is, where it was set, and what is wrong.
 #[derive(thiserror::Error)]

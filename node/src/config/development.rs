@@ -13,7 +13,7 @@ use super::sources::{Reader, merge_with};
 use super::{
     Args, AuthConfig, ConfigError, DevMember, FullConfig, SettingsReport, TrialOptions, variables,
 };
-use crate::{random, system};
+use crate::util::{random, system};
 
 pub(crate) const DEV_DIR: &str = ".flotilla";
 const SECRETS_DIR: &str = "secrets";

@@ -15,9 +15,9 @@ use super::{
     App, AuthConfig, Config, ConfigError, DevMember, MetricsConfig, PresenceConfig, PublishConfig,
     PushConfig, RecoveryConfig, TrialOptions, WebhookConfig, compatibility,
 };
-use crate::auth::MayJoin;
-use crate::limits::Rate;
 use crate::server::PublishRules;
+use crate::server::auth::MayJoin;
+use crate::util::limits::Rate;
 
 /// All settings of a node. They are fixed when it starts. [`Program`](crate::Program) reads them, and
 /// [`Node::start_full`](crate::node::Node::start_full) starts a node with them.

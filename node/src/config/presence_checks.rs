@@ -2,9 +2,9 @@
 
 use super::setting_checks::{SettingProblem, require};
 use super::{FullConfig, PresenceConfig, PresenceNotify, WebhookConfig};
-use crate::apps::webhook::{read_key, read_url};
+use crate::protocol::socketio::Payload;
+use crate::push::webhook::{read_key, read_url};
 use crate::server::check_event;
-use crate::socketio::Payload;
 use crate::state::WATCH_ROOM;
 
 pub(super) fn check_presence(config: &FullConfig) -> Result<(), SettingProblem> {

@@ -13,7 +13,7 @@ use figment::value::Value;
 use super::places::{Override, Places, Source};
 use super::setting_checks::SettingProblem;
 use super::{ConfigError, setting, settings_file, spelling};
-use crate::apps::admin_ui::MIN_PASSWORD_BYTES;
+use crate::operations::admin_ui::MIN_PASSWORD_BYTES;
 
 /// Ends the reading of a device such as `/dev/urandom`.
 const MAX_FILE_BYTES: u64 = 1 << 20;

@@ -18,7 +18,7 @@ use super::{
     Args, ConfigError, addresses, asked_command, error_texts, secrets, setting, spelling, variables,
 };
 use crate::adapter::{OutboxLimits, RecoveryConfig};
-use crate::engineio::switch;
+use crate::protocol::engineio::switch;
 
 /// Who reads the settings.
 #[derive(Clone, Copy, PartialEq)]

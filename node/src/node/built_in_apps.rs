@@ -8,14 +8,17 @@ use super::ports::{Addresses, Port};
 use super::start_error::StartError;
 use super::worker_settings;
 use crate::adapter::DeliveryMode;
-use crate::apps::gateway::{Gateway, NodeDetails};
-use crate::apps::presence::{self, PresenceNotify, PresenceSettings};
-use crate::apps::webhook::Webhook;
-use crate::apps::{admin_ui, api, conformance, push, relay};
 use crate::config::{App, Config, FullConfig};
-use crate::net::ClientTls;
+use crate::dialects::api;
+use crate::gateway::{Gateway, NodeDetails};
+use crate::node::demo::{conformance, relay};
+use crate::operations::admin_ui;
+use crate::push;
+use crate::push::presence::{self, PresenceNotify, PresenceSettings};
+use crate::push::webhook::Webhook;
 use crate::server::Io;
 use crate::transport::{Accept, Pace, Pages};
+use crate::util::net::ClientTls;
 
 /// Registers the namespaces and handlers of the built-in applications.
 pub(super) fn register(io: &Io, config: &Config, addresses: &Addresses) {

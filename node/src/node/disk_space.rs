@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tracing::{debug, info, warn};
 
-use crate::errors::FULL_DISK_REMEDY;
-use crate::system::{self, DiskSpace};
-use crate::ticks::sleep_about;
+use crate::util::errors::FULL_DISK_REMEDY;
+use crate::util::system::{self, DiskSpace};
+use crate::util::ticks::sleep_about;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 

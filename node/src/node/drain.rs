@@ -33,9 +33,9 @@ use tracing::{info, warn};
 
 use super::Node;
 use super::drain_schedule::DrainSchedule;
-use crate::errors::write_with_causes;
-use crate::telemetry::flush_log;
+use crate::node::telemetry::flush_log;
 use crate::transport::Pace;
+use crate::util::errors::write_with_causes;
 
 /// Some tasks had not ended when the drain timeout expired.
 #[derive(thiserror::Error)]

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use super::Node;
 use crate::config::{App, FullConfig};
 use crate::raft::Status;
-use crate::system;
+use crate::util::system;
 
 /// Without these, an unchanged application runs as plain Socket.IO, and prints nothing.
 fn start_commands() -> String {

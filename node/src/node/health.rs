@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::backbone::Backbone;
-use crate::engineio::ServerCause;
+use crate::adapter::backbone::Backbone;
+use crate::protocol::engineio::ServerCause;
 use crate::raft::OutOfService;
 use crate::server::Io;
 use crate::transport::Transport;

@@ -7,9 +7,9 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
 use super::admin_view::AdminView;
-use crate::admin::{ClusterReport, MemberReport, Operations};
-use crate::apps::presence;
 use crate::config::FullConfig;
+use crate::node::admin::{ClusterReport, MemberReport, Operations};
+use crate::push::presence;
 use crate::raft::{CatchUp, GroupMember, Raft, RaftStats, Status};
 use crate::state::{NodeId, NodeStatus, State};
 

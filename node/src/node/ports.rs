@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 
 use super::start_error::StartError;
 use crate::config::{App, Config};
-use crate::net;
+use crate::util::net;
 
 /// A bound port.
 pub(crate) struct Port {

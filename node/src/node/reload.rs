@@ -11,13 +11,13 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::Node;
-use crate::apps::gateway::Gateway;
-use crate::apps::push::PushPort;
 use crate::config::{ConfigError, FullConfig, Reread};
-use crate::net::Certificates;
+use crate::gateway::Gateway;
+use crate::push::PushPort;
 use crate::server::Io;
-use crate::system::Hangups;
-use crate::ticks::sleep_about;
+use crate::util::net::Certificates;
+use crate::util::system::Hangups;
+use crate::util::ticks::sleep_about;
 
 /// How often the certificates are checked. New connections check them too, but nodes keep their
 /// connections to each other for months.

@@ -17,10 +17,10 @@ use tracing::{info, warn};
 use super::drain::ApplicationServer;
 use super::{DrainError, Node};
 use crate::config::{Args, FullConfig, Reread};
-use crate::errors::write_with_causes;
-use crate::interim_log;
-use crate::system::{Hangups, StopSignals};
-use crate::telemetry::flush_log;
+use crate::node::telemetry::flush_log;
+use crate::util::errors::write_with_causes;
+use crate::util::interim_log;
+use crate::util::system::{Hangups, StopSignals};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 

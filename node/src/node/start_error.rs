@@ -5,10 +5,10 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::config::ConfigError;
-use crate::errors::{FULL_DISK_REMEDY, write_with_causes};
-use crate::net::listen_advice;
 use crate::raft::RaftStartError;
-use crate::system::names_full_disk;
+use crate::util::errors::{FULL_DISK_REMEDY, write_with_causes};
+use crate::util::net::listen_advice;
+use crate::util::system::names_full_disk;
 
 /// Why a node does not start.
 #[derive(thiserror::Error)]

@@ -10,7 +10,7 @@ use tracing::warn;
 
 use super::Node;
 use crate::state::{Namespace, ShortWindow};
-use crate::ticks::sleep_about;
+use crate::util::ticks::sleep_about;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 

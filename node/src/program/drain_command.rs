@@ -7,8 +7,8 @@ use tokio::time::Instant;
 
 use super::admin_commands::{AdminClient, Configure, RequestError};
 use super::terminal::{Failure, print_escaped, print_warnings};
-use crate::admin::{ClusterReport, MemberReport};
 use crate::config::AskedNode;
+use crate::node::admin::{ClusterReport, MemberReport};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::admin_commands::{AdminClient, Configure};
 use super::terminal::{Failure, print_escaped};
-use crate::apps::diagnostics::{ExplainRequest, Explanation, History, PastSocket, Subject};
 use crate::config::AskedNode;
+use crate::operations::diagnostics::{ExplainRequest, Explanation, History, PastSocket, Subject};
 
 #[derive(clap::Args)]
 #[command(after_help = "Example:\n  flotilla explain '{\"rooms\": [\"news\"]}' --user 7")]

@@ -25,11 +25,11 @@ use clap::{ArgMatches, FromArgMatches as _};
 use tokio::runtime::Builder;
 
 use crate::config::{ConfigError, FullConfig, Reread};
-use crate::limits::raise_open_files;
+use crate::node::telemetry::{LogError, start_log_of_program};
 use crate::node::{Node, Signals};
-use crate::scheduling::schedule;
 use crate::server::Io;
-use crate::telemetry::{LogError, start_log_of_program};
+use crate::util::limits::raise_open_files;
+use crate::util::scheduling::schedule;
 use terminal::{Failure, exit_code, is_closed_pipe, print_warnings};
 
 /// Makes a program a whole node, with the commands, flags, settings, signals and runtime of the
@@ -146,7 +146,7 @@ impl Program {
     ) -> ExitCode {
         let config = self.parse();
         schedule(config.base.node.scheduling);
-        crate::ticks::coalesce();
+        crate::util::ticks::coalesce();
         let threads = config.base.node.threads();
         let mut runtime = Builder::new_multi_thread();
         runtime.worker_threads(threads).thread_name("clients").enable_all();

@@ -7,8 +7,8 @@ use tokio::time::Instant;
 
 use super::admin_commands::{AdminClient, Configure};
 use super::terminal::{Failure, print_escaped};
-use crate::apps::rebalance::{Progress, RebalanceRequest, Stage};
 use crate::config::AskedNode;
+use crate::operations::rebalance::{Progress, RebalanceRequest, Stage};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

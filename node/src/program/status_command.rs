@@ -4,10 +4,10 @@ use std::io::{self, IsTerminal as _, Write as _};
 
 use super::admin_commands::{AdminClient, Configure};
 use super::terminal::{Failure, escape};
-use crate::admin::{ClusterReport, MemberReport, StatusReport};
-use crate::apps::diagnostics::WorkerStatus;
 use crate::config::AskedNode;
-use crate::system;
+use crate::node::admin::{ClusterReport, MemberReport, StatusReport};
+use crate::operations::diagnostics::WorkerStatus;
+use crate::util::system;
 
 /// Who reads the output, judged by whether it goes to a terminal.
 #[derive(Clone, Copy, PartialEq)]

@@ -5,8 +5,8 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use crate::config::ConfigError;
-use crate::random;
-use crate::telemetry::{flush_log, write_last_line};
+use crate::node::telemetry::{flush_log, write_last_line};
+use crate::util::random;
 
 pub(super) type Failure = Box<dyn Error>;
 

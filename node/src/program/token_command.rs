@@ -8,8 +8,8 @@ use serde_json::{Map, Value, json};
 use tokio::runtime::Builder;
 
 use super::terminal::{Failure, print_escaped, print_warnings};
-use crate::auth::{Grant, Rights, TokenRefusal, Tokens, USER_KEY, readable_parts};
 use crate::config::SettingsReport;
+use crate::server::auth::{Grant, Rights, TokenRefusal, Tokens, USER_KEY, readable_parts};
 
 /// More than the highest `auth.max_token_bytes`.
 const MAX_INPUT_BYTES: u64 = 1 << 20;

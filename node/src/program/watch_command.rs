@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 
 use super::admin_commands::{AdminClient, Configure};
 use super::terminal::{Failure, print_escaped};
-use crate::apps::admin_ui::journal::JournalCursor;
-use crate::apps::diagnostics::{
+use crate::config::AskedNode;
+use crate::operations::admin_ui::journal::JournalCursor;
+use crate::operations::diagnostics::{
     NodeLines, NodeReport, Subject, WatchFilter, WatchRequest, timestamp,
 };
-use crate::config::AskedNode;
-use crate::random;
 use crate::state::NodeId;
+use crate::util::random;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -44,7 +44,7 @@ use tonic::service::Routes;
 use tracing::{error, warn};
 
 use crate::state::{Change, FeatureLevel, Incarnation, Namespace, NodeId, State};
-use crate::ticks::sleep_about;
+use crate::util::ticks::sleep_about;
 use apply::apply_outputs::PacketFilter;
 use base::failure_cause::FailureCause;
 pub(crate) use base::threads::OwnThreads;

@@ -59,9 +59,11 @@ mod guide {
     mod emitting {}
 }
 
+pub(crate) mod auth;
 mod base;
 mod broadcast;
 mod connection;
+pub mod extractors;
 mod handlers;
 mod io;
 mod namespace;
@@ -114,10 +116,10 @@ pub(crate) use socket::companions::{Companion, SharedAck};
 pub use socket::conn::Conn;
 
 pub use crate::adapter::{OutboxSize, Part, Projector, RoomEvent};
-pub use crate::engineio::RequestError;
-pub(crate) use crate::errors::ErrorKind;
+pub use crate::protocol::engineio::RequestError;
 pub use crate::raft::ProposeError;
 pub use crate::state::{FilterError, NodeId, Rooms, SessionId, SocketId};
 pub use crate::transport::{
     ConnectionError, Engine, ErrorContext, Exchange, Forbidden, Halt, Handshake,
 };
+pub(crate) use crate::util::errors::ErrorKind;

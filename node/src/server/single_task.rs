@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use tracing::{debug, info, warn};
 
 use super::objects::server_object::Io;
-use crate::errors::WithCauses;
-use crate::limits::WarningLimit;
+use crate::util::errors::WithCauses;
+use crate::util::limits::WarningLimit;
 
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 

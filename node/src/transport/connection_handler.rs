@@ -12,7 +12,7 @@ use http::{Extensions, HeaderMap};
 use tokio::time::Instant;
 
 use crate::adapter::Outbox;
-use crate::engineio::{CloseReason, Message, TransportKind};
+use crate::protocol::engineio::{CloseReason, Message, TransportKind};
 use crate::state::SocketId;
 
 use super::embedding::engine_hooks::{Engine, Forbidden};

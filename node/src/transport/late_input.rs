@@ -1,7 +1,7 @@
 //! Passes the messages that arrive after the end of a connection to a counter of dropped events.
 
 use super::websocket::frames::{Frame, FrameReader};
-use crate::engineio::{Encoding, Message, Packet, ParseError};
+use crate::protocol::engineio::{Encoding, Message, Packet, ParseError};
 
 /// See `ConnectionHandler::drop_counter`.
 pub(crate) type DropCounter = Box<dyn FnMut(Message) + Send>;

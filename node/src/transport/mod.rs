@@ -33,11 +33,11 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
+use crate::adapter::peers::Tunnels;
 use crate::adapter::{Encoded, OutboxLimits, OutboxSize, TotalCharge};
-use crate::engineio::{CloseReason, EngineConfig, ServerCause, TrustProxy};
-use crate::limits::{ConnectionRates, RateLimits};
-use crate::peers::Tunnels;
-use crate::ticks::every;
+use crate::protocol::engineio::{CloseReason, EngineConfig, ServerCause, TrustProxy};
+use crate::util::limits::{ConnectionRates, RateLimits};
+use crate::util::ticks::every;
 use connection::connection_registry::{Connections, disconnect_fullest};
 use http::cors::Cors;
 use http::stream_pacer::StreamPacer;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use crate::adapter::Outbox;
-use crate::random;
+use crate::util::random;
 
 /// How long a draining node waits for the next request of a polling client. Clients poll again as
 /// soon as they have a response.

@@ -14,9 +14,9 @@ use tokio::time::Instant;
 
 use super::moved_collector::MovedCollector;
 use super::{AckCollector, Answers, SocketAnswer, SocketAnswers};
-use crate::random;
-use crate::socketio::Payload;
+use crate::protocol::socketio::Payload;
 use crate::state::NodeId;
+use crate::util::random;
 
 /// The open collectors by key. A collector is removed when it is complete, or when its
 /// [`AnswersFuture`] is dropped.

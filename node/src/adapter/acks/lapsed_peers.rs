@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::adapter::cluster::Cluster;
 use crate::state::NodeId;
-use crate::ticks::every;
+use crate::util::ticks::every;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 

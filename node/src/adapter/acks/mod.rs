@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
-use crate::socketio::Payload;
+use crate::protocol::socketio::Payload;
 use crate::state::{NodeId, SocketId};
 
 /// What a node reports about one emit that expects acks.

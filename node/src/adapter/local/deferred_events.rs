@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::outbox::Outbox;
-use crate::engineio::ServerCause;
+use crate::protocol::engineio::ServerCause;
 
 /// The emits of middleware, and then the missed packets.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::outbox::{Outbox, Pushed};
-use crate::engineio::ServerCause;
+use crate::protocol::engineio::ServerCause;
 
 #[derive(Debug, Default)]
 pub(super) struct PacketHold {

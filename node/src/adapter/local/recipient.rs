@@ -11,9 +11,9 @@ use crate::adapter::acks::overdue_event::OverdueEvent;
 use crate::adapter::acks::{PendingAcks, Requester};
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::outbox::{Outbox, Pushed};
-use crate::metrics;
-use crate::socketio::Payload;
+use crate::protocol::socketio::Payload;
 use crate::state::{ClaimKey, NO_CLAIM, SessionId, SocketId};
+use crate::util::metrics;
 
 /// The `SocketInner` of `server/` for a socket. The adapter calls its methods. Other code gets it
 /// from [`Recipient::handler`].

@@ -4,7 +4,7 @@
 //! `connecting.rs`.
 
 use super::phase::Phase;
-use crate::engineio::Revision;
+use crate::protocol::engineio::Revision;
 use crate::state::{ClaimKey, NO_CLAIM};
 
 /// When a client gets the answer to its CONNECT.

@@ -26,12 +26,12 @@ use tracing::{info, warn};
 use super::direct_routes::names_only_sockets;
 use super::lag_checks::PROMPT;
 use crate::adapter::cluster::Cluster;
+use crate::adapter::peers::{Broadcast, Message};
 use crate::adapter::unconfirmed_packets::{MAX_TRAVEL_TIME, SLOW_WAIT};
-use crate::limits::WarningLimit;
-use crate::peers::{Broadcast, Message};
+use crate::protocol::socketio::Payload;
 use crate::raft::{AwaitedMarker, Marker};
-use crate::socketio::Payload;
 use crate::state::{Change, Namespace, NodeId, NodeIds, SlicedChange, State, Target};
+use crate::util::limits::WarningLimit;
 
 /// How soon a wait notices that its link has broken.
 const LINK_CHECK: Duration = Duration::from_millis(50);

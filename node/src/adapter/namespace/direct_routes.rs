@@ -10,7 +10,7 @@ use bytestring::ByteString;
 use super::Adapter;
 use crate::adapter::cluster::Cluster;
 use crate::adapter::packets::emit_flags::{DeliveryMode, EmitFlags};
-use crate::peers::Broadcast;
+use crate::adapter::peers::Broadcast;
 use crate::state::{GUESTS_PREFIX, NodeId, SocketId, State, Target};
 
 /// In a larger cluster, a packet goes only to the nodes that are known to have recipients.

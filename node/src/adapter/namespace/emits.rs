@@ -49,9 +49,9 @@ use crate::adapter::local::room_membership::Plane;
 use crate::adapter::observer::{Activity, DirectEmit, EmitOutcome, FinishEmit};
 use crate::adapter::packets::emit_flags::{DeliveryMode, EmitFlags};
 use crate::adapter::packets::encoded::Encoded;
-use crate::peers::{Broadcast, Message};
+use crate::adapter::peers::{Broadcast, Message};
+use crate::protocol::socketio::Payload;
 use crate::raft::Receipt;
-use crate::socketio::Payload;
 use crate::state::{Change, Packet, Target};
 
 impl Adapter {

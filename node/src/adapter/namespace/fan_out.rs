@@ -16,8 +16,8 @@ use crate::adapter::packets::emit_flags::EmitFlags;
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::projection::{Part, Projection, Projector};
 use crate::adapter::recovery::part_marks::PartMarks;
-use crate::socketio::Payload;
-use crate::socketio::codec::Kind;
+use crate::protocol::socketio::Payload;
+use crate::protocol::socketio::codec::Kind;
 use crate::state::{LogPosition, Rooms, Target};
 
 /// The outgoing events that listeners must be told of. The caller tells them after it has released

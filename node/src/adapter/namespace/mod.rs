@@ -44,9 +44,9 @@ use super::packets::projection::Projection;
 use super::recovery::offsets::Stamper;
 use super::recovery::{Recovery, RecoveryConfig, WindowLimit};
 use super::tickets::Redeemer;
+use crate::protocol::socketio::Payload;
+use crate::protocol::socketio::codec::Kind;
 use crate::raft::{Receipt, UnhandledBatches};
-use crate::socketio::Payload;
-use crate::socketio::codec::Kind;
 use crate::state::{Change, Namespace, NodeId, SocketId, State, Target};
 use matching_joins::MatchingJoins;
 

@@ -17,8 +17,8 @@ use super::Adapter;
 use crate::adapter::acks::ack_collectors::AnswersFuture;
 use crate::adapter::cluster::Cluster;
 use crate::adapter::packets::emit_flags::DeliveryMode;
-use crate::peers::{Broadcast, Message};
-use crate::socketio::Payload;
+use crate::adapter::peers::{Broadcast, Message};
+use crate::protocol::socketio::Payload;
 use crate::state::{Namespace, NodeId, Target};
 
 const ROOM: &str = "flotilla:probe";

@@ -60,17 +60,17 @@ use crate::adapter::recovery::claim::pid_text;
 use crate::adapter::recovery::{Recovery, WindowLimit};
 use crate::adapter::socket_end::SocketEnd;
 use crate::adapter::socket_ends::EndUrgency;
-use crate::engineio::{Revision, ServerCause};
-use crate::errors::ErrorKind;
-use crate::limits::WarningLimit;
-use crate::metrics;
+use crate::protocol::engineio::{Revision, ServerCause};
+use crate::protocol::socketio::Payload;
+use crate::protocol::socketio::codec::Kind;
 use crate::raft::{Receipt, Waiter};
-use crate::socketio::Payload;
-use crate::socketio::codec::Kind;
 use crate::state::{
     CallKey, Change, CloseMotive, FeatureLevel, Login, NO_CLAIM, Outcome, RoomAction, Rooms,
     SessionId, SessionValue, SocketId, SocketUp, State, Target,
 };
+use crate::util::errors::ErrorKind;
+use crate::util::limits::WarningLimit;
+use crate::util::metrics;
 
 /// The session of a new socket.
 #[derive(Clone, Copy, Debug)]

@@ -8,7 +8,7 @@ use bytestring::ByteString;
 use super::Adapter;
 use super::fan_out::OutgoingEvents;
 use crate::adapter::packets::list_cache::EncodedList;
-use crate::socketio::codec::Kind;
+use crate::protocol::socketio::codec::Kind;
 use crate::state::{RoomKey, SocketId};
 
 impl Adapter {

@@ -8,7 +8,7 @@ use super::inbound_budget::report_dropped;
 use super::questions::{InboundQuestion, Reply};
 use crate::adapter::acks::ack_collectors::AnswersFuture;
 use crate::adapter::cluster::Cluster;
-use crate::peers::{Message, Question};
+use crate::adapter::peers::{Message, Question};
 use crate::state::{Namespace, NodeId};
 
 impl Cluster {

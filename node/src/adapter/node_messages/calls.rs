@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 
 use super::questions::CallHandler;
 use crate::adapter::cluster::Cluster;
-use crate::peers::Question;
-use crate::socketio::Payload;
+use crate::adapter::peers::Question;
+use crate::protocol::socketio::Payload;
 use crate::state::{Namespace, NodeId};
 
 /// Declares a call. Its names and the JSON of both types are a format between releases.

@@ -6,9 +6,9 @@
 use bytestring::ByteString;
 
 use crate::adapter::cluster::Cluster;
-use crate::peers::{Broadcast, Message};
+use crate::adapter::peers::{Broadcast, Message};
+use crate::protocol::socketio::Payload;
 use crate::raft::Receipt;
-use crate::socketio::Payload;
 use crate::state::{AddressedNotice, Change, Namespace, NodeId, Owner, Target};
 
 /// No namespace has a comma in its name. So a notice with this name waits for no delivery task.

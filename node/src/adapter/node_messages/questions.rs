@@ -9,8 +9,8 @@ use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
 use super::inbound_budget::{InboundBudget, Reservation};
-use crate::peers::{Message, Peers, Question};
-use crate::socketio::Payload;
+use crate::adapter::peers::{Message, Peers, Question};
+use crate::protocol::socketio::Payload;
 use crate::state::{Namespace, NodeId};
 
 /// A question of another node.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::outbox::Outbox;
-use crate::engineio::TransportKind;
+use crate::protocol::engineio::TransportKind;
 
 #[derive(Debug, Default)]
 pub(super) struct ConnectionControl {

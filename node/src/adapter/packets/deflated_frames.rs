@@ -12,9 +12,9 @@ use flate2::{Compress, Compression, FlushCompress};
 use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 
-use crate::engineio::v3::Piece;
-use crate::engineio::{CompressionConfig, Encoding};
-use crate::metrics;
+use crate::protocol::engineio::v3::Piece;
+use crate::protocol::engineio::{CompressionConfig, Encoding};
+use crate::util::metrics;
 
 /// From this length on, a packet gets at most [`FAST_LEVEL`]. A connection's task compresses it,
 /// and the other clients of that thread wait meanwhile.
@@ -155,7 +155,7 @@ mod tests {
 
     use super::*;
     use crate::adapter::Encoded;
-    use crate::engineio::Message;
+    use crate::protocol::engineio::Message;
 
     fn deflate(threshold_bytes: usize, window_bits: u8) -> Deflate {
         Deflate::new(CompressionConfig { threshold_bytes, level: 6 }, window_bits)

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::encoded::Encoded;
-use crate::socketio::codec::Kind;
-use crate::socketio::{Decoder, OutgoingPacket, Parser, Payload};
+use crate::protocol::socketio::codec::Kind;
+use crate::protocol::socketio::{Decoder, OutgoingPacket, Parser, Payload};
 
 /// The custom parser of the server. `None` for the default parser, which writes WebSocket frames
 /// directly.

@@ -8,8 +8,8 @@ use std::sync::OnceLock;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 
 use super::encoded::{frame_len, pieces, write_frame_header};
-use crate::engineio::v3;
-use crate::engineio::v3::{Form, Piece};
+use crate::protocol::engineio::v3;
+use crate::protocol::engineio::v3::{Form, Piece};
 
 /// The forms are boxed, because most packets never need them.
 #[derive(Debug, Default)]
@@ -85,9 +85,9 @@ mod tests {
     use tokio_tungstenite::tungstenite::protocol::frame::coding::Control;
 
     use crate::adapter::Encoded;
-    use crate::engineio::Encoding;
-    use crate::socketio::Payload;
-    use crate::socketio::codec::Kind;
+    use crate::protocol::engineio::Encoding;
+    use crate::protocol::socketio::Payload;
+    use crate::protocol::socketio::codec::Kind;
 
     use super::*;
 

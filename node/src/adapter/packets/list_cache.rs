@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use super::encoded::Encoded;
-use crate::socketio::Payload;
+use crate::protocol::socketio::Payload;
 use crate::state::RoomKey;
 
 /// At this size the cache is emptied.

@@ -10,7 +10,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use crate::adapter::local::room_events::RoomWatcher;
-use crate::socketio::Payload;
+use crate::protocol::socketio::Payload;
 use crate::state::{Rooms, SocketId};
 
 /// Replaces packets to certain rooms by *parts*, each of them for the members of other rooms.

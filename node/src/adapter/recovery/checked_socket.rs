@@ -11,8 +11,8 @@ use crate::adapter::acks::{AckReport, Requester};
 use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::namespace::Adapter;
-use crate::socketio::Payload;
-use crate::socketio::codec::Kind;
+use crate::protocol::socketio::Payload;
+use crate::protocol::socketio::codec::Kind;
 
 impl Adapter {
     /// Whether the namespace has recovery with `skip_middlewares = false`.

@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use serde::Deserialize;
 
 use crate::adapter::local::connecting::{PidBinding, stored_pid};
-use crate::random;
 use crate::state::{ClaimKey, EmptySpan, LogPosition, Pid, SocketId};
+use crate::util::random;
 
 /// A client's request to recover its socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

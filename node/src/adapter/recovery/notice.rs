@@ -21,8 +21,8 @@ use crate::adapter::local::phase::Phase;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::namespace::Adapter;
 use crate::adapter::packets::encoded::Encoded;
-use crate::socketio::Payload;
-use crate::socketio::codec::Kind;
+use crate::protocol::socketio::Payload;
+use crate::protocol::socketio::codec::Kind;
 
 /// The name of the event, and the key in the CONNECT packets of both sides.
 const NAME: &str = "flotilla:recovery";

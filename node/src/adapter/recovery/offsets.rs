@@ -8,8 +8,8 @@ use super::Recovery;
 use super::claim::{Claim, offset_text, part_offset_text};
 use crate::adapter::local::Local;
 use crate::adapter::packets::projection::Part;
+use crate::protocol::socketio::Payload;
 use crate::raft::Raft;
-use crate::socketio::Payload;
 use crate::state::LogPosition;
 
 /// Adds the offsets of one namespace. Without recovery, it leaves all packets as they are.

@@ -40,16 +40,16 @@ use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::projection::Projection;
 use crate::adapter::socket_end::SocketEnd;
 use crate::adapter::socket_ends::{EndUrgency, PROPOSE_RETRY};
-use crate::engineio::ServerCause;
-use crate::errors::ErrorKind;
-use crate::metrics::{self, RecoveryRefusal};
+use crate::protocol::engineio::ServerCause;
+use crate::protocol::socketio::Payload;
+use crate::protocol::socketio::codec::Kind;
 use crate::raft::{ChangeResult, Receipt};
-use crate::socketio::Payload;
-use crate::socketio::codec::Kind;
 use crate::state::{
     Backlog, Change, ClaimKey, EmptySpan, LogPosition, Login, MissedDisconnect, NodeId, Outcome,
     Pid, Recovered, SharedPacket, SocketClaim, SocketId, State, Target, WindowPacket,
 };
+use crate::util::errors::ErrorKind;
+use crate::util::metrics::{self, RecoveryRefusal};
 
 impl Adapter {
     /// Reads which socket a client wants to recover from the payload of its CONNECT.

@@ -93,8 +93,8 @@ impl ReplayCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::socketio::Payload;
-    use crate::socketio::codec::Kind;
+    use crate::protocol::socketio::Payload;
+    use crate::protocol::socketio::codec::Kind;
 
     fn position(index: u64) -> LogPosition {
         LogPosition { index, position: 0 }

@@ -8,7 +8,7 @@ use clap::Parser;
 
 use super::super::{App, Config, DeliveryMode, LogFormat, OutboxPolicy, ParserChoice};
 use super::*;
-use crate::engineio::TrustProxy;
+use crate::protocol::engineio::TrustProxy;
 use crate::raft::config::Durability;
 use crate::server::Secret;
 

@@ -22,8 +22,8 @@ use super::terminal::{Failure, print_warnings};
 use crate::config::{
     App, DEV_DIR, DevMember, FullConfig, GatewayConfig, NODES_DIR, SettingsReport,
 };
-use crate::limits::raise_open_files;
 use crate::node::{Addresses, Greeting, Port, Signals, StartError};
+use crate::util::limits::raise_open_files;
 
 pub(super) use balancer::{Spread, accept, forward};
 pub(super) use node_process::{NodeProcess, RESTART_DELAY, exit_with_parent};

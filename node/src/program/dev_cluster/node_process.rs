@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::config::{DevMember, MEMBER_FLAG};
 use crate::program::admin_commands::exchange;
 use crate::program::terminal::Failure;
-use crate::system;
+use crate::util::system;
 
 /// Longer than the default of `cluster.lease`, so that the others declare the node dead.
 pub(in crate::program) const RESTART_DELAY: Duration = Duration::from_secs(5);

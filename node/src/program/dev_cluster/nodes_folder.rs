@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use crate::config::NODES_DIR;
 use crate::node::StartError;
 use crate::program::terminal::{Failure, random_digits};
-use crate::system;
+use crate::util::system;
 
 /// Each run has a new cluster, because the number of nodes and their ports may differ.
 pub(in crate::program) struct NodesFolder {

@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 use super::Backend;
 use super::machines::Machines;
 use crate::program::terminal::{Failure, hex};
-use crate::system;
+use crate::util::system;
 
 const RECORD: &str = "init.json";
 

@@ -12,7 +12,7 @@ use super::launch::Launch;
 use super::process_tree::{POLL_INTERVAL, ProcessTree, STOP_TIMEOUT};
 use super::report::warn;
 use crate::program::terminal::Failure;
-use crate::system::{self, Stop, StopSignals};
+use crate::util::system::{self, Stop, StopSignals};
 
 /// Further signals within this time count as the first one, because `npx` repeats a Ctrl-C.
 const SAME_SIGNAL: Duration = Duration::from_secs(2);

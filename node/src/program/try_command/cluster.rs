@@ -20,7 +20,7 @@ use crate::config::{App, FullConfig, SETTINGS_OF_INIT, SettingsReport, TrialOpti
 use crate::node::{Addresses, Port, StartError};
 use crate::program::dev_cluster::{NodeProcess, NodesFolder, Spread, forward, plan_members};
 use crate::program::terminal::{Failure, print_warnings};
-use crate::system;
+use crate::util::system;
 
 const NODES: usize = 3;
 

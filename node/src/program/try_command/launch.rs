@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use crate::program::init::{Backend, shell_word};
 use crate::program::terminal::Failure;
-use crate::system::{self, PROGRAM_SUFFIXES, PYTHON_IN_VENV};
+use crate::util::system::{self, PROGRAM_SUFFIXES, PYTHON_IN_VENV};
 
 const NODE_PACKAGE: &str = "@flotilla/socket.io";
 const PYTHON_MODULE: &str = "flotilla_socketio";

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::program::terminal::random_digits;
-use crate::system::{self, ProcessEntry, Stop};
+use crate::util::system::{self, ProcessEntry, Stop};
 
 /// The flag of `try` that runs [`guard`].
 pub(super) const GUARD_FLAG: &str = "flotilla-guard";

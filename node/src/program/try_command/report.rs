@@ -17,7 +17,7 @@ use crate::program::admin_commands::exchange;
 use crate::program::dev_cluster::RESTART_DELAY;
 use crate::program::init::Backend;
 use crate::program::terminal::escape;
-use crate::system;
+use crate::util::system;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

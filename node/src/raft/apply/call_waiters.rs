@@ -7,9 +7,9 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::errors::ErrorKind;
 use crate::raft::base::receipt::Waiter;
 use crate::state::{LogPosition, Outcome};
+use crate::util::errors::ErrorKind;
 
 #[derive(Debug, Default)]
 pub(crate) struct CallWaiters {

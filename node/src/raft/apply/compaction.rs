@@ -30,13 +30,13 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::state_machine::Consensus;
-use crate::limits::WarningLimit;
 use crate::raft::base::types::{LogId, TypeConfig};
 use crate::raft::network::client_pool::ClientPool;
 use crate::raft::storage::log::LogGauge;
 use crate::raft::storage::snapshot_files::Snapshots;
-use crate::random;
-use crate::ticks::every;
+use crate::util::limits::WarningLimit;
+use crate::util::random;
+use crate::util::ticks::every;
 
 /// How often a node checks the length of its log.
 const INTERVAL: Duration = Duration::from_millis(200);

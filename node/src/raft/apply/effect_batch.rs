@@ -9,13 +9,13 @@ use super::apply_outputs::ApplyOutputs;
 use super::delivery_batch::{Delivery, DeliveryEvent};
 use super::own_registration::OwnRegistration;
 use super::view::SharedState;
-use crate::errors::ErrorKind;
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::markers::Marker;
 use crate::raft::base::receipt::Waiter;
 use crate::state::{
     Applied, Effect, Incarnation, LogPosition, Namespace, NodeId, Outcome, Owner, State,
 };
+use crate::util::errors::ErrorKind;
 
 /// The effects of entries that are applied together.
 #[derive(Debug, Default)]

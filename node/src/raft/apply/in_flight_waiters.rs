@@ -86,9 +86,9 @@ impl InFlightWaiters {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::errors::ErrorKind;
     use crate::raft::base::receipt::Receipt;
     use crate::state::Outcome;
+    use crate::util::errors::ErrorKind;
 
     /// Stores two waiters of incarnation 7.
     fn send_two(in_flight: &InFlightWaiters, first_seq: u64) -> [Receipt; 2] {

@@ -17,8 +17,8 @@ use std::{fmt, mem};
 use tokio::task::coop;
 use tracing::error;
 
-use crate::errors::ErrorKind;
 use crate::state::Outcome;
+use crate::util::errors::ErrorKind;
 
 /// Why a change was not applied, or may not have been. The log has the exact cause: for a
 /// proposal in flight as a warning, and otherwise at level `debug`.

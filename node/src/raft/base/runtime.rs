@@ -8,7 +8,7 @@ use openraft::impls::TokioRuntime;
 use openraft::{AsyncRuntime, OptionalSend};
 use rand::TryRng;
 
-use crate::random;
+use crate::util::random;
 
 /// Tokio's runtime, except for the random numbers. openraft draws election timeouts from them, and
 /// a simulation must be able to repeat these.

@@ -16,7 +16,7 @@ use crate::raft::config::Durability;
 use crate::raft::storage::identity::Identity;
 use crate::raft::storage::leftovers::is_recovery_half_done;
 use crate::raft::storage::{LOG_DIRECTORY, RECOVERED_DIRECTORY, SNAPSHOT_DIRECTORY, Storage};
-use crate::{random, system};
+use crate::util::{random, system};
 
 /// The directory for the data that the node had before the recovery.
 const BEFORE: &str = "before-recovery";

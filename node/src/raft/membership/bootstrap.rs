@@ -25,8 +25,8 @@ use crate::raft::base::types::MemberInfo;
 use crate::raft::network::client_pool::ConnectionKind;
 use crate::raft::network::wire::member_to_wire;
 use crate::raft::storage::identity::Identity;
-use crate::random;
 use crate::state::{FeatureLevel, NodeId};
+use crate::util::random;
 
 /// Time between two rounds of `Meet` calls.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

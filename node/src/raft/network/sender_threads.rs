@@ -8,8 +8,8 @@ use std::sync::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tracing::warn;
 
-use crate::interim_log;
 use crate::raft::base::threads::OwnThreads;
+use crate::util::interim_log;
 
 /// In a smaller cluster, waking another thread costs about as much as it saves.
 const MIN_MEMBERS: usize = 5;

@@ -37,12 +37,12 @@ use super::base::planted::ParcelBug;
 use super::network::client_pool::ClientPool;
 use super::network::transfers::MAX_EXTENSION;
 use super::network::wire::encode_change;
-use crate::metrics;
-use crate::net::Progress;
 use crate::state::{
     Change, FeatureLevel, Keepers, NodeId, NodeIds, NodeStatus, Owner, Proposal, State,
 };
-use crate::ticks::every;
+use crate::util::metrics;
+use crate::util::net::Progress;
+use crate::util::ticks::every;
 pub(crate) use calls::WantedPackets;
 use keepers::KeeperChoice;
 use packing::Packing;

@@ -188,7 +188,7 @@ mod tests {
     use smallvec::smallvec;
 
     use super::*;
-    use crate::socketio::Payload;
+    use crate::protocol::socketio::Payload;
     use crate::state::{AddressedNotice, Once, Target};
 
     fn packet(namespace: &str, target: Target, ack: Option<u64>) -> Change {

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::batch_timing::{Destination, NextBatch, Proposer};
 use super::queue::ChangeQueue;
-use crate::fairness::yield_to_ready;
+use crate::util::fairness::yield_to_ready;
 
 #[derive(Debug)]
 pub(crate) struct Batcher {

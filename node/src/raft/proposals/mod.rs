@@ -24,8 +24,8 @@ use std::sync::Arc;
 
 use super::base::agreed_level::AgreedLevel;
 use super::base::receipt::{Receipt, Waiter};
-use crate::errors::ErrorKind;
 use crate::state::{Change, SocketId};
+use crate::util::errors::ErrorKind;
 use gate::GateCheck;
 use queue::{ChangeQueue, PersistenceScope};
 use queue_contents::{AcceptPolicy, Urgency};

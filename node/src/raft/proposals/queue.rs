@@ -11,12 +11,12 @@ use super::gate::Gate;
 use super::queue_contents::{
     AcceptPolicy, Admission, Persistence, QueueContents, QueueLimits, QueuedChange, Urgency,
 };
-use crate::errors::ErrorKind;
 use crate::raft::base::agreed_level::AgreedLevel;
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::receipt::{Receipt, Waiter};
 use crate::raft::network::wire::max_change_wire_bytes;
 use crate::state::{Change, FeatureLevel, SocketId};
+use crate::util::errors::ErrorKind;
 
 thread_local! {
     /// Applies to all changes that this thread proposes. Those of a worker pass through the server

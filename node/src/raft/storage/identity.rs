@@ -12,7 +12,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::state::NodeId;
-use crate::{random, system};
+use crate::util::{random, system};
 
 /// The identity of this node. It is created when the node first starts on an empty disk.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

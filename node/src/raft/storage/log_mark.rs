@@ -12,7 +12,7 @@ use tracing::debug;
 use super::log::SyncWaiter;
 use super::mark::Mark;
 use crate::state::NodeId;
-use crate::ticks::sleep_about;
+use crate::util::ticks::sleep_about;
 
 /// Time between two marks. After a crash, a loss of the entries of this time goes unnoticed here.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use crate::state::NodeId;
-use crate::system;
+use crate::util::system;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Mark {

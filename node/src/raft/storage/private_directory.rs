@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-use crate::system;
+use crate::util::system;
 
 /// Gives other users no access. The group keeps what the umask allows, for backups. An existing
 /// directory keeps its mode, and parents get the usual one, because tools read `addresses.json`.

@@ -19,7 +19,7 @@ use super::private_directory;
 use crate::raft::base::types::{Snapshot, SnapshotMeta};
 use crate::raft::network::wire::{meta_from_wire, meta_to_wire};
 use crate::state::{DecodeError, State};
-use crate::system;
+use crate::util::system;
 
 /// Where snapshots are stored. Clones use the same storage.
 #[derive(Clone, Debug)]

@@ -11,10 +11,10 @@ use super::harness::{
     Machines, ReceivedPackets, TEST_TIMEOUT, TestNode, eventually, leader, packet, socket_up,
 };
 use super::links::Links;
-use crate::errors::ErrorKind;
 use crate::raft::Status;
 use crate::raft::proposals::leader_client::{KnownLeader, LeaderClient, Propose};
 use crate::state::{Change, NodeStatus, Outcome, SocketId};
+use crate::util::errors::ErrorKind;
 
 async fn start_linked(links: &Links, machines: &mut Machines) -> Vec<TestNode> {
     let mut nodes = Vec::new();

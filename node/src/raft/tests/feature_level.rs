@@ -11,13 +11,13 @@ use proto::raft_client::RaftClient;
 use tonic::Code;
 
 use super::harness::{Machines, eventually, packet, start_raft};
-use crate::errors::ErrorKind;
 use crate::raft::base::types::{EncodedProposal, Entry, LogId, TypeConfig};
 use crate::raft::config::Durability;
 use crate::raft::network::client_pool::FEATURE_LEVEL_KEY;
 use crate::raft::storage::log::LogStore;
 use crate::raft::{Status, membership};
 use crate::state::{Change, FeatureLevel, Outcome};
+use crate::util::errors::ErrorKind;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_of_a_new_cluster_has_all_features_when_it_is_ready() {
@@ -152,7 +152,7 @@ async fn old_node_is_refused_if_the_level_rises_while_its_join_waits() {
 async fn log_with_an_unknown_change_ends_the_node_and_names_the_reason() {
     let mut machines = Machines::new(1, 1).await;
     machines.start_all().await.remove(0).kill().await;
-    let options = machines.options(0, crate::net::Dialer::tcp());
+    let options = machines.options(0, crate::util::net::Dialer::tcp());
     let mut log = LogStore::open(&options.data_dir.join("log"), Durability::Os).unwrap();
     // An encoded `Proposal` whose field `changes` has one empty change of kind 99.
     let unknown = Bytes::from_static(&[0x2a, 0x03, 0x9a, 0x06, 0x00]);

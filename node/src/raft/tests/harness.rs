@@ -12,14 +12,14 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::net::{self, Dialer};
+use crate::protocol::socketio::Payload;
 use crate::raft::config::{ClusterConfig, Durability, RaftConfig};
 use crate::raft::{Delivery, DeliveryEvent, Options, Raft, RaftStartError, Status, Threads};
-use crate::socketio::Payload;
 use crate::state::{
     Change, Effect, LogPosition, Packet, Pid, SessionId, SessionKeys, SocketId, SocketUp, State,
     Target,
 };
+use crate::util::net::{self, Dialer};
 
 /// How long a condition may take on a busy machine.
 pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(30);

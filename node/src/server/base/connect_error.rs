@@ -3,7 +3,7 @@
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::socketio::to_json;
+use crate::protocol::socketio::to_json;
 
 /// The error with which middleware rejects a client. The client gets it as `connect_error`.
 #[derive(Clone, Debug, PartialEq, Serialize, thiserror::Error)]

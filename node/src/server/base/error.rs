@@ -1,7 +1,7 @@
 //! The error that names the exact cause of a failed call.
 
-use crate::errors::ErrorKind;
 use crate::state::FilterError;
+use crate::util::errors::ErrorKind;
 
 /// Why a call failed, with the exact cause as its [`kind`](Self::kind).
 ///

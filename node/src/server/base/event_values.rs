@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::engineio::CloseReason;
-use crate::socketio::Payload;
+use crate::protocol::engineio::CloseReason;
+use crate::protocol::socketio::Payload;
 
 /// The error that `on_error` handlers get (the event `error` of a socket in Socket.IO).
 ///
@@ -37,7 +37,7 @@ impl Args {
     /// Returns the arguments as JSON text, separated by commas. Binary data is replaced by
     /// placeholders.
     ///
-    /// Before you parse the text, pass it to [`to_well_formed`](crate::socketio::to_well_formed): a
+    /// Before you parse the text, pass it to [`to_well_formed`](crate::protocol::socketio::to_well_formed): a
     /// client may have cut a string in the middle of a character.
     pub fn text(&self) -> &str {
         self.event.args().text()

@@ -12,8 +12,8 @@ use tokio::task;
 use tracing::{debug, warn};
 
 use super::error::Error;
-use crate::errors::{ErrorKind, WithCauses};
-use crate::limits::WarningLimit;
+use crate::util::errors::{ErrorKind, WithCauses};
+use crate::util::limits::WarningLimit;
 
 /// The calls of one handler since its last ack.
 #[derive(Clone, Default)]

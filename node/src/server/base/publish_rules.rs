@@ -1,7 +1,7 @@
 //! What clients may send to each other: the section `[publish]`.
 
-use crate::auth::MayJoin;
-use crate::limits::Rate;
+use crate::server::auth::MayJoin;
+use crate::util::limits::Rate;
 
 pub(crate) struct PublishRules {
     pub(crate) events: Vec<String>,

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::publish_rules::PublishRules;
 use super::session_store::config::SessionConfig;
 use crate::adapter::{DeliveryMode, RecoveryConfig};
-use crate::auth::Tokens;
-use crate::limits::Rate;
+use crate::server::auth::Tokens;
+use crate::util::limits::Rate;
 
 /// The settings of the server.
 pub(crate) struct Settings {

@@ -5,7 +5,7 @@ use bytestring::ByteString;
 use serde_json::Value;
 
 use super::connect_error::ConnectError;
-use crate::engineio::Sid;
+use crate::protocol::engineio::Sid;
 
 /// Returns the socket id as the client knows it. The protocol does not transmit it: the client and
 /// the server both build it from the Engine.IO `sid`.

@@ -4,8 +4,8 @@ use serde_json::json;
 
 use super::connect_error::ConnectError;
 use crate::adapter::Outbox;
-use crate::auth::TokenRefusal;
-use crate::engineio::ServerCause;
+use crate::protocol::engineio::ServerCause;
+use crate::server::auth::TokenRefusal;
 
 /// Counts a refusal, and returns the error for the client. If the token may be right, closes the
 /// connection instead: the official client tries again after a close, but never after an error.

@@ -8,9 +8,9 @@ use serde::de::DeserializeOwned;
 
 use super::receipts::{Agreed, EmitError};
 use crate::adapter::AnswersFuture;
+use crate::protocol::socketio::{Payload, from_ack};
 use crate::raft::Receipt;
 use crate::server::base::error::Error;
-use crate::socketio::{Payload, from_ack};
 
 /// Why an emit with ack did not get all answers.
 #[derive(Debug, thiserror::Error)]
@@ -63,7 +63,7 @@ impl AckEmit {
     }
 
     /// Waits for the answers of all recipients, and returns them in the order in which they
-    /// arrived. Read one of them with [`from_ack`](crate::socketio::from_ack).
+    /// arrived. Read one of them with [`from_ack`](crate::protocol::socketio::from_ack).
     ///
     /// Does not wait for sockets that disconnect, nor for nodes that die. The timeout begins when
     /// you await this call, but for a replicated emit not before its commit. When the timeout

@@ -3,10 +3,10 @@
 use bytestring::ByteString;
 
 use crate::adapter::Cluster;
-use crate::errors::ErrorKind;
 use crate::raft::Status;
 use crate::server::base::presence::RoomMember;
 use crate::state::{Member, RoomKey, Roster};
+use crate::util::errors::ErrorKind;
 
 /// Some rooms, with this node's copy of the roster.
 pub(crate) struct MemberLists {

@@ -15,12 +15,12 @@ use super::members::MemberLists;
 use super::receipts::Agreed;
 use super::remote_sockets::RemoteSocket;
 use crate::adapter::{Adapter, EmitFlags};
-use crate::errors::ErrorKind;
+use crate::protocol::socketio::{Payload, to_payload};
 use crate::raft::Receipt;
 use crate::server::base::error::Error;
 use crate::server::base::presence::RoomMember;
-use crate::socketio::{Payload, to_payload};
 use crate::state::{FilterError, Rooms, SessionFilter, SocketId, SocketView, Target};
+use crate::util::errors::ErrorKind;
 
 /// Names that cannot be used for events (`RESERVED_EVENTS` in Socket.IO). Clients emit events with
 /// these names to their own listeners.

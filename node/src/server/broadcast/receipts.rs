@@ -6,11 +6,11 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
-use crate::errors::ErrorKind;
 use crate::raft::{ChangeResult, ProposeError, Receipt};
 use crate::server::base::error::{Cause, Error};
 use crate::server::base::handler_calls::{self, HandlerCalls};
 use crate::state::Outcome;
+use crate::util::errors::ErrorKind;
 
 /// Why an emit, a join or a similar call failed.
 ///

@@ -15,11 +15,11 @@ use tokio::time::Instant;
 use super::operator::Operator;
 use super::remote_sockets::RemoteSocket;
 use crate::adapter::Adapter;
-use crate::peers::Question;
+use crate::adapter::peers::Question;
+use crate::protocol::socketio::{Payload, to_payload};
 use crate::raft::MAX_EXTENSION;
 use crate::server::base::handshake_details::HandshakeDetails;
 use crate::server::objects::socket_object::Socket;
-use crate::socketio::{Payload, to_payload};
 use crate::state::{EmptySpan, LogPosition, NodeId, SocketId};
 
 /// The details of a socket that only its own node knows.

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::ConnectionSockets;
 use crate::adapter::Outbox;
-use crate::engineio::{EngineConfig, ServerCause};
+use crate::protocol::engineio::{EngineConfig, ServerCause};
 use crate::raft::Status;
 use crate::server::objects::server_object::Io;
 use crate::transport::{

@@ -21,9 +21,9 @@ use tracing::{debug, error};
 
 use super::login::{Login, log_in, start_over_if_outdated};
 use crate::adapter::{Claim, ConnectSession, Encoded, Phase, RefusedConnect};
-use crate::engineio::{DISCONNECTS_TARGET, Revision, ServerCause};
-use crate::errors::ErrorKind;
-use crate::metrics::{self, RecoveryRefusal};
+use crate::protocol::engineio::{DISCONNECTS_TARGET, Revision, ServerCause};
+use crate::protocol::socketio::Payload;
+use crate::protocol::socketio::codec::Kind;
 use crate::raft::Receipt;
 use crate::server::base::connect_error::ConnectError;
 use crate::server::base::connect_gate::{Arrival, Turn};
@@ -32,9 +32,9 @@ use crate::server::base::socketio2_clients;
 use crate::server::objects::handler_call::BoxMiddleware;
 use crate::server::objects::server_object::Io;
 use crate::server::objects::socket_object::Socket;
-use crate::socketio::Payload;
-use crate::socketio::codec::Kind;
 use crate::state::{ClaimRefusal, Outcome, Rooms};
+use crate::util::errors::ErrorKind;
+use crate::util::metrics::{self, RecoveryRefusal};
 
 /// How long a CONNECT waits for a quorum before the node closes the connection.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::socketio::Payload;
+use crate::protocol::socketio::Payload;
 
 /// Beyond either limit, further events are refused. The first event may have any size.
 const MAX_EVENTS: usize = 4096;

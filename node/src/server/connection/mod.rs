@@ -52,12 +52,15 @@ use super::namespace::namespace_table::NamespaceGuard;
 use super::objects::server_object::Io;
 use super::objects::socket_object::{SharedConnection, Socket};
 use crate::adapter::{Activity, Adapter, Ending, Outbox, Phase};
-use crate::engineio::{CloseReason, DISCONNECTS_TARGET, Message, TransportKind, query_parameter};
-use crate::limits::RateUsage;
-use crate::socketio::{InNamespace, NamespaceMap, Output};
+use crate::protocol::engineio::{
+    CloseReason, DISCONNECTS_TARGET, Message, TransportKind, query_parameter,
+};
+use crate::protocol::socketio;
+use crate::protocol::socketio::{InNamespace, NamespaceMap, Output};
 use crate::state::{SessionId, SocketId};
 use crate::transport::{ConnectionHandler, DropCounter, Handshake, NodeOnly};
-use crate::{metrics, socketio};
+use crate::util::limits::RateUsage;
+use crate::util::metrics;
 
 /// One connection and its sockets. The connection's task owns this value.
 pub(crate) struct ConnectionSockets {

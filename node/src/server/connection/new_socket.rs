@@ -9,9 +9,10 @@ use super::event_failure::asks_for_error_acks;
 use super::phase_steps::Handled;
 use super::{ConnectTime, ConnectionSockets, SocketEntry, connect};
 use crate::adapter::{Claim, ConnectAuth, Recipient, RefusedConnect};
-use crate::auth::Credentials;
-use crate::engineio::{Revision, ServerCause};
-use crate::limits::RateUsage;
+use crate::protocol::engineio::{Revision, ServerCause};
+use crate::protocol::socketio;
+use crate::protocol::socketio::ProtocolError;
+use crate::server::auth::Credentials;
 use crate::server::base::connect_error::ConnectError;
 use crate::server::base::session_store::sessions::NoSession;
 use crate::server::base::socketio2_clients;
@@ -20,9 +21,9 @@ use crate::server::namespace::dynamic::{FoundParent, ParentSearch, SearchFailure
 use crate::server::namespace::namespace_table::NamespaceGuard;
 use crate::server::objects::namespace_object::NamespaceInner;
 use crate::server::objects::socket_object::Socket;
-use crate::socketio::ProtocolError;
 use crate::state::{SessionId, SocketId};
-use crate::{metrics, socketio};
+use crate::util::limits::RateUsage;
+use crate::util::metrics;
 
 /// A connection that is in this many dynamic namespaces cannot create more. Each namespace takes
 /// about 15 KiB in addition to its socket, so the client takes less than 100 MiB in all.

@@ -14,7 +14,7 @@ use tracing::debug;
 use super::phase_steps::{Handled, PhaseStep};
 use super::{ConnectionSockets, SocketEntry};
 use crate::adapter::{Adapter, ConnectAuth, Recipient};
-use crate::engineio::{DISCONNECTS_TARGET, ServerCause};
+use crate::protocol::engineio::{DISCONNECTS_TARGET, ServerCause};
 use crate::server::base::event_values::Reason;
 use crate::server::handlers::handler;
 use crate::server::objects::handler_call::{Context, Occasion};

@@ -8,14 +8,14 @@ use serde_json::json;
 
 use super::failure_ack::{EventFailure, INTERNAL_ERROR};
 use crate::adapter::Activity;
-use crate::errors::ErrorKind;
+use crate::protocol::socketio::codec::Kind;
+use crate::protocol::socketio::{Payload, to_payload};
 use crate::server::base::event_values::Args;
 use crate::server::base::handler_calls::{self, Unawaited};
 use crate::server::broadcast::receipts::EmitError;
 use crate::server::objects::handler_call::{AckOnce, Occasion};
 use crate::server::objects::socket_object::Socket;
-use crate::socketio::codec::Kind;
-use crate::socketio::{Payload, to_payload};
+use crate::util::errors::ErrorKind;
 
 /// Counts an ack that the client waits for. A draining node keeps the connection open until this
 /// value is dropped, or until the cut-off of the drain. Other closes do not wait for it.

@@ -9,7 +9,6 @@ use std::error::Error as StdError;
 
 use super::failure_ack::INTERNAL_ERROR;
 use super::guard::Rejection;
-use crate::errors::ErrorKind;
 use crate::server::base::connect_error::ConnectError;
 use crate::server::base::error::Error;
 use crate::server::base::event_values::{EventError, ExtractError};
@@ -17,6 +16,7 @@ use crate::server::base::handler_calls;
 use crate::server::base::session_store::session_results::SessionError;
 use crate::server::broadcast::ack_emit::AckError;
 use crate::server::broadcast::receipts::EmitError;
+use crate::util::errors::ErrorKind;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Disclosure {

@@ -3,14 +3,14 @@
 use serde::de::DeserializeOwned;
 
 use super::ack::Ack;
-use crate::engineio::TransportKind;
+use crate::protocol::engineio::TransportKind;
+use crate::protocol::socketio::{Payload, from_event};
 use crate::server::base::event_values::{Args, EventError, ExtractError, Reason};
 use crate::server::objects::handler_call::{Context, Occasion};
 use crate::server::objects::namespace_object::NamespaceHandle;
 use crate::server::objects::server_object::Io;
 use crate::server::objects::socket_object::Socket;
 use crate::server::session::Session;
-use crate::socketio::{Payload, from_event};
 
 /// A type that a handler can take as an argument.
 ///
@@ -20,7 +20,7 @@ use crate::socketio::{Payload, from_event};
 /// | Type | Handlers |
 /// | --- | --- |
 /// | [`Socket`], [`Io`], [`NamespaceHandle`], [`Session`], [`Auth`] | all |
-/// | [`State`](crate::extractors::State), [`Extension`](crate::extractors::Extension), [`HttpExtension`](crate::extractors::HttpExtension) | all |
+/// | [`State`](crate::server::extractors::State), [`Extension`](crate::server::extractors::Extension), [`HttpExtension`](crate::server::extractors::HttpExtension) | all |
 /// | [`Data`], [`Args`], [`EventName`], [`Ack`] | of events |
 /// | [`Reason`] | `on_disconnecting`, `on_disconnect`, `on_close` |
 /// | [`EventError`] | `on_error` |

@@ -9,9 +9,7 @@ use serde_json::Value;
 use tracing::{debug, warn};
 
 use super::handler::{HandlerArgs, HandlerFn, explain};
-use crate::engineio::ServerCause;
-use crate::errors::ErrorKind;
-use crate::limits::WarningLimit;
+use crate::protocol::engineio::ServerCause;
 use crate::raft::ProposeError;
 use crate::server::base::connect_error::ConnectError;
 use crate::server::base::error::Error;
@@ -21,6 +19,8 @@ use crate::server::broadcast::ack_emit::AckError;
 use crate::server::broadcast::receipts::EmitError;
 use crate::server::objects::handler_call::{Context, MiddlewareFuture, Occasion};
 use crate::server::objects::socket_object::Socket;
+use crate::util::errors::ErrorKind;
+use crate::util::limits::WarningLimit;
 
 /// The argument of [`NamespaceHandle::guard`](crate::server::NamespaceHandle::guard): an async
 /// function with up to six [extractors](crate::server::FromContext) that returns

@@ -15,8 +15,7 @@ use bytestring::ByteString;
 use serde::Serialize;
 
 use crate::adapter::{ConnectAuth, DeliveryMode, Outbox};
-use crate::auth::Credentials;
-use crate::errors::write_with_causes;
+use crate::server::auth::Credentials;
 use crate::server::base::connect_error::ConnectError;
 use crate::server::base::parent_rule::{NoWorker, Rule};
 use crate::server::base::token_refusals;
@@ -32,6 +31,7 @@ use crate::server::objects::server_object::{Io, IoInner};
 use crate::server::objects::socket_object::Socket;
 use crate::server::socket::companions::MakeCompanion;
 use crate::transport::Handshake;
+use crate::util::errors::write_with_causes;
 
 /// The pattern of [`Io::of_pattern`] is not a valid regular expression.
 #[derive(thiserror::Error)]

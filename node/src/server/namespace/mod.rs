@@ -185,7 +185,7 @@ impl NamespaceHandle {
     }
 
     /// Like [`with`](Self::with), for middleware that takes extractors, and that can ask the client
-    /// to [retry](crate::extractors::Rejection). Both kinds run in the order of registration.
+    /// to [retry](crate::server::extractors::Rejection). Both kinds run in the order of registration.
     pub fn guard<Args>(&self, middleware: impl Middleware<Args>) -> &Self {
         self.with(guard::adapt(middleware))
     }

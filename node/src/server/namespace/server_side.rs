@@ -12,9 +12,9 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
+use crate::adapter::peers::Question;
 use crate::adapter::{Adapter, InboundQuestion, Reply};
-use crate::errors::ErrorKind;
-use crate::peers::Question;
+use crate::protocol::socketio::{Payload, to_payload};
 use crate::raft::Receipt;
 use crate::server::base::error::Error;
 use crate::server::broadcast::ack_emit::AckEmit;
@@ -24,7 +24,7 @@ use crate::server::handlers::handler;
 use crate::server::objects::handler_call::{BoxServerHandler, ServerEvent};
 use crate::server::objects::namespace_object::NamespaceHandle;
 use crate::server::objects::server_object::Io;
-use crate::socketio::{Payload, to_payload};
+use crate::util::errors::ErrorKind;
 
 /// How long a server-side emit waits for answers by default.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);

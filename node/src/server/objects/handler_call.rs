@@ -12,10 +12,10 @@ use super::namespace_object::NamespaceHandle;
 use super::server_object::Io;
 use super::socket_object::Socket;
 use crate::adapter::Reply;
-use crate::engineio::TransportKind;
+use crate::protocol::engineio::TransportKind;
+use crate::protocol::socketio::{Payload, from_event};
 use crate::server::base::connect_error::ConnectError;
 use crate::server::base::event_values::{Args, EventError, ExtractError};
-use crate::socketio::{Payload, from_event};
 use crate::state::NodeId;
 
 pub(crate) type HandlerFuture = Pin<Box<dyn Future<Output = ()> + Send>>;

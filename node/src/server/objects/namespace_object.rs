@@ -12,10 +12,10 @@ use super::handler_call::{BoxHandler, BoxMiddleware, BoxServerHandler};
 use super::server_object::{Io, IoInner};
 use super::socket_object::Socket;
 use crate::adapter::{Adapter, DeliveryMode, RecoveryConfig};
+use crate::protocol::socketio::Payload;
 use crate::server::base::connect_error::ConnectError;
 use crate::server::base::listeners::{EventListeners, Listeners};
 use crate::server::base::parent_rule::Rule;
-use crate::socketio::Payload;
 
 /// A namespace: `io.of("/…")` in Socket.IO. It registers handlers, and acts on the sockets of the
 /// namespace on all nodes.

@@ -17,8 +17,7 @@ use super::handler_call::BoxMiddleware;
 use super::namespace_object::{NamespaceHandle, NamespaceInner, ParentInner};
 use super::socket_object::Socket;
 use crate::adapter::{Cluster, DeliveryMode};
-use crate::auth::{Credentials, Tokens};
-use crate::limits::Rate;
+use crate::server::auth::{Credentials, Tokens};
 use crate::server::base::connect_gate::ConnectGate;
 use crate::server::base::gone_socket::DepartedHook;
 use crate::server::base::presence::{PresenceEvent, PresenceHook};
@@ -29,6 +28,7 @@ use crate::server::base::session_store::sessions::Sessions;
 use crate::state::{ClaimKey, NodeStatus, SocketId};
 use crate::transport;
 use crate::transport::Engine;
+use crate::util::limits::Rate;
 
 /// The server: `io` in Socket.IO.
 ///
@@ -148,7 +148,7 @@ impl Io {
     }
 
     /// Shares a value, such as a database pool, with all handlers and middleware of this node. They
-    /// take it as [`State`](crate::extractors::State). A later value of the same type replaces it.
+    /// take it as [`State`](crate::server::extractors::State). A later value of the same type replaces it.
     pub fn set_state<T: Send + Sync + 'static>(&self, value: T) -> &Self {
         let value = Arc::new(value);
         self.0.states.rcu(|all| {

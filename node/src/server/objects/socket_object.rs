@@ -19,15 +19,15 @@ use super::server_object::Io;
 use crate::adapter::{
     Activity, Adapter, Cluster, Encoded, EventProblem, Phase, PidBinding, Recipient,
 };
-use crate::auth::{Credentials, HeldLogin, Rights};
-use crate::engineio::forwarded_origin;
-use crate::metrics::events::{CONNECT_EVENT, PublicAddress, Sender};
+use crate::protocol::engineio::forwarded_origin;
+use crate::protocol::socketio::to_well_formed;
+use crate::server::auth::{Credentials, HeldLogin, Rights};
 use crate::server::base::handshake_details::HandshakeDetails;
 use crate::server::base::listeners::{EventListeners, Listeners};
 use crate::server::base::session_store::sessions::SessionRef;
-use crate::socketio::to_well_formed;
 use crate::state::{NO_CLAIM, Rooms, SessionId, SocketId};
 use crate::transport::Handshake;
+use crate::util::metrics::events::{CONNECT_EVENT, PublicAddress, Sender};
 
 /// One client in one namespace: `socket` in Socket.IO.
 ///

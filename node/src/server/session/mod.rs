@@ -24,9 +24,9 @@ use super::base::session_store::session_results::{Reading, SessionError};
 use super::base::session_store::sessions::{SessionRef, Sessions};
 use super::objects::server_object::Io;
 use super::objects::socket_object::Socket;
-use crate::errors::ErrorKind;
 use crate::raft::Receipt;
 use crate::state::{Change, Namespace, Outcome, SessionEdit, SessionId, SessionMerge, Target};
+use crate::util::errors::ErrorKind;
 
 pub use http_layer::{SessionLayer, SessionService};
 
@@ -421,7 +421,7 @@ impl Io {
         if !edit.set.is_empty() {
             limit.check(self.cluster(), None, bytes)?;
         }
-        let (salt, max_bytes) = (crate::random::number(), self.max_session_bytes() as u64);
+        let (salt, max_bytes) = (crate::util::random::number(), self.max_session_bytes() as u64);
         Ok(Change::SessionMerge(Box::new(SessionMerge {
             namespace,
             target,

@@ -6,13 +6,13 @@ use http::HeaderMap;
 use http::request::Parts;
 
 use super::Session;
-use crate::errors::ErrorKind;
 use crate::server::base::session_store::config::SessionSource;
 use crate::server::base::session_store::credentials;
 use crate::server::base::session_store::sessions::{FoundSession, NoSession, SessionRef, Sessions};
 use crate::server::objects::server_object::Io;
 use crate::state::{Change, Outcome, SessionId};
 use crate::transport::{Admitted, Denied, Forbidden, Refusal};
+use crate::util::errors::ErrorKind;
 
 impl Sessions {
     /// Returns the session that `token` names, or `None` if it does not exist. Extends the life of

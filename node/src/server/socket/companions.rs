@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tracing::error;
 
+use crate::protocol::socketio::Payload;
 use crate::server::handlers::ack::Ack;
 use crate::server::handlers::extract::FromContext as _;
 use crate::server::objects::handler_call::Context;
 use crate::server::objects::namespace_object::AttachCompanion;
 use crate::server::objects::socket_object::Socket;
-use crate::socketio::Payload;
 
 /// Receives the events of one socket, from its connect to its disconnect.
 ///

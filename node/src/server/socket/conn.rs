@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 
 use crate::adapter::OutboxSize;
-use crate::engineio::{ServerCause, TransportKind};
+use crate::protocol::engineio::{ServerCause, TransportKind};
 use crate::server::handlers::handler;
 use crate::server::handlers::handler::{Handler, boxed};
 use crate::server::objects::handler_call::{Context, Occasion};

@@ -39,13 +39,13 @@ use super::objects::socket_object::{
     CollectedRooms, MiddlewareRooms, PreviousSocket, Socket, SocketInner,
 };
 use crate::adapter::{Activity, Claim, Phase, SocketHandler};
-use crate::engineio::Revision;
-use crate::errors::ErrorKind;
-use crate::metrics::{self, RecoveryRefusal};
+use crate::protocol::engineio::Revision;
+use crate::protocol::socketio::codec::Kind;
+use crate::protocol::socketio::{Payload, to_payload};
 use crate::raft::Receipt;
-use crate::socketio::codec::Kind;
-use crate::socketio::{Payload, to_payload};
 use crate::state::{MAX_ROOMS, NodeId, Rooms, Target};
+use crate::util::errors::ErrorKind;
+use crate::util::metrics::{self, RecoveryRefusal};
 use conn::Conn;
 use data_copies::MAX_COPIED_BYTES;
 

@@ -8,6 +8,7 @@ use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
+use crate::protocol::socketio::Payload;
 use crate::server::base::event_values::EventError;
 use crate::server::base::listeners::{HandlerList, ListenerId, Listeners};
 use crate::server::handlers::handler;
@@ -17,7 +18,6 @@ use crate::server::objects::handler_call::{
 };
 use crate::server::objects::namespace_object::Handlers;
 use crate::server::objects::socket_object::{OwnState, Socket};
-use crate::socketio::Payload;
 
 impl Socket {
     /// Adds a handler for an event of this client.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::socketio::Payload;
+use crate::protocol::socketio::Payload;
 use crate::state::change::id::{SessionId, SocketId};
 use crate::state::change::log_position::LogPosition;
 use crate::state::change::login::UserHash;

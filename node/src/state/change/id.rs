@@ -4,7 +4,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 
-use crate::random;
+use crate::util::random;
 
 /// The text is not 20 characters of the URL-safe base64 alphabet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

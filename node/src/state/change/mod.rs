@@ -23,7 +23,7 @@ pub(super) mod ticket;
 
 use bytestring::ByteString;
 
-use crate::socketio::Payload;
+use crate::protocol::socketio::Payload;
 use feature_level::FeatureLevel;
 use id::{Pid, SessionId, SocketId};
 use level_three::{Once, SessionMerge, WorkerStep};

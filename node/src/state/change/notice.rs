@@ -10,7 +10,7 @@ use smallvec::smallvec;
 
 use super::target::Target;
 use super::{Namespace, NodeId};
-use crate::socketio::Payload;
+use crate::protocol::socketio::Payload;
 
 pub(super) const ROOM: &str = "flotilla:notice";
 

@@ -19,7 +19,7 @@ use super::log_position::LogPosition;
 use super::packet_texts::{NameEnds, PacketTexts};
 use super::target::Target;
 use super::{Namespace, Packet, notice};
-use crate::socketio::Payload;
+use crate::protocol::socketio::Payload;
 
 /// A packet without a filter, attachment or ack, as slices of its log entry. Its texts are not
 /// checked yet.

@@ -9,7 +9,7 @@ use humantime_serde::re::humantime::format_rfc3339_millis;
 use imbl::OrdMap;
 use serde_json::json;
 
-use crate::socketio::Payload;
+use crate::protocol::socketio::Payload;
 use crate::state::change::presence::{MemberKey, RoomKey};
 
 /// Beyond one of these limits, watchers get only the count. Otherwise a room whose members all

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 
 use super::channel::Links;
-use crate::socketio::Payload;
+use crate::protocol::socketio::Payload;
 use crate::state::change::exclusions::FEW_NAMES;
 use crate::state::change::id::{SocketBits, SocketId};
 use crate::state::change::log_position::LogPosition;

@@ -11,7 +11,7 @@ use prost::encoding::{self, WireType, encode_key, encode_varint, encoded_len_var
 use super::DecodeError;
 use super::fields::PACKETS;
 use super::kept_packets::{decode_filter, decode_position, encode_filter, encode_position};
-use crate::socketio::Payload;
+use crate::protocol::socketio::Payload;
 use crate::state::change::target::{SessionFilter, Target};
 use crate::state::recovery::window_packet::WindowPacket;
 

@@ -258,7 +258,8 @@ fn no_client_recovers_across_a_ticket() {
 fn notice_is_an_effect_of_its_own_in_both_of_its_forms() {
     let mut log = Log::at(FeatureLevel::THIRD);
     let notice = AddressedNotice { to: 2, namespace: "/".into(), message: "n".into() };
-    let (target, payload) = (Target::of_notice(2), crate::socketio::Payload::ack("{}", Vec::new()));
+    let (target, payload) =
+        (Target::of_notice(2), crate::protocol::socketio::Payload::ack("{}", Vec::new()));
     let packet = Packet { namespace: "/".into(), target, payload, ack: None, uncompressed: false };
     let changes = vec![Change::Notice(Box::new(notice)), Change::Packet(Box::new(packet))];
     for applied in log.propose_all(1, 0, changes) {

@@ -682,7 +682,7 @@ fn packet_becomes_an_effect_unchanged() {
     let packet = Packet {
         namespace: "/".into(),
         target: to(&["a"]),
-        payload: crate::socketio::Payload { json: "[1]".into(), attachments: vec![] },
+        payload: crate::protocol::socketio::Payload { json: "[1]".into(), attachments: vec![] },
         ack: Some(1),
         uncompressed: true,
     };

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::*;
-use crate::random::Sequence;
 use crate::state::presence::queue::MAX_EVENTS;
+use crate::util::random::Sequence;
 
 const GRACE_MS: u64 = 10_000;
 

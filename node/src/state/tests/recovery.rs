@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::socketio::Payload;
+use crate::protocol::socketio::Payload;
 
 pub(super) const LARGE_WINDOW: RecoveryTerms =
     RecoveryTerms { max_age_ms: 1_000, max_bytes: 1 << 20 };

@@ -11,10 +11,10 @@ use tracing::debug;
 
 use super::end_turns::EndTurns;
 use crate::adapter::{Outbox, OutboxSize};
-use crate::engineio::{Revision, ServerCause, Sid, TransportKind};
-use crate::limits::{Rate, RateUsage};
+use crate::protocol::engineio::{Revision, ServerCause, Sid, TransportKind};
 use crate::transport::polling::PollingCommand;
 use crate::transport::shutdown::ShutdownPhases;
+use crate::util::limits::{Rate, RateUsage};
 
 /// How other tasks reach a connection.
 #[derive(Clone)]
@@ -265,7 +265,7 @@ mod tests {
 
     use super::*;
     use crate::adapter::{Encoded, OutboxLimits};
-    use crate::engineio::CloseReason;
+    use crate::protocol::engineio::CloseReason;
 
     #[test]
     fn fullest_outboxes_go_first_and_no_more_than_needed() {

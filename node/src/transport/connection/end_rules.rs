@@ -2,7 +2,7 @@
 
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-use crate::engineio::{CloseCause, CloseReason};
+use crate::protocol::engineio::{CloseCause, CloseReason};
 use crate::transport::websocket::Closing;
 
 /// How far a connection has come. The stage only moves forward.
@@ -105,7 +105,7 @@ fn close_code(cause: CloseCause) -> Option<CloseCode> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engineio::ServerCause;
+    use crate::protocol::engineio::ServerCause;
 
     #[test]
     fn only_closes_by_the_server_flush_and_only_planned_ones_take_more_input() {

@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::fairness::yield_to_all;
+use crate::util::fairness::yield_to_all;
 
 const MIN_TURNS: usize = 16;
 

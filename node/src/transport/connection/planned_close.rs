@@ -23,7 +23,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::Control;
 use super::end_rules::{OpenWork, closing};
 use super::{ActiveTransport, ConnectionTask, Wake};
 use crate::adapter::{Encoded, MoveStage};
-use crate::engineio::{CloseCause, ServerCause};
+use crate::protocol::engineio::{CloseCause, ServerCause};
 use crate::transport::connection_handler::NodeOnly;
 use crate::transport::polling::last_poll::{LastPoll, LastPollStep};
 use crate::transport::polling::{PollingCommand, PollingEvent};

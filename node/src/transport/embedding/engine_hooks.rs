@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response, header};
 
-use crate::engineio::RequestError;
-use crate::metrics::events::Visitor;
+use crate::protocol::engineio::RequestError;
+use crate::util::metrics::events::Visitor;
 
 use crate::transport::connection::connection_registry::Connections;
 use crate::transport::connection_handler::Handshake;

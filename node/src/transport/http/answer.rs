@@ -11,14 +11,14 @@ use tracing::debug;
 
 use super::compression::{ContentEncoding, compress_response};
 use super::cookie::header_text;
-use crate::engineio::{RequestError, Sid, query_parameter};
-use crate::metrics;
+use crate::protocol::engineio::{RequestError, Sid, query_parameter};
 use crate::transport::Transport;
 use crate::transport::connection::connection_registry::Connections;
 use crate::transport::embedding::engine_hooks::{
     ConnectionError, EngineHooks, ErrorContext, Forbidden, head,
 };
 use crate::transport::polling::Uncompressed;
+use crate::util::metrics;
 
 /// The parts of a request that are needed to complete its response.
 pub(crate) struct RequestInfo {

@@ -12,7 +12,7 @@ use http_body_util::{BodyExt as _, Collected, Full};
 use hyper::body::Body as _;
 use smallvec::SmallVec;
 
-use crate::engineio::CompressionConfig;
+use crate::protocol::engineio::CompressionConfig;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ContentEncoding {

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use http::HeaderValue;
 use percent_encoding::percent_decode;
 
-use crate::engineio::{CookieConfig, CookiePriority, SameSite, Sid};
+use crate::protocol::engineio::{CookieConfig, CookiePriority, SameSite, Sid};
 
 /// The `Set-Cookie` header in the response to a polling handshake. A WebSocket needs none, because
 /// it sends no more requests.

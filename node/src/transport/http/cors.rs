@@ -8,7 +8,7 @@ use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use regex::Regex;
 
-use crate::engineio::{CorsConfig, EngineConfig, Origins, origin_pattern};
+use crate::protocol::engineio::{CorsConfig, EngineConfig, Origins, origin_pattern};
 
 /// The configured policy. Without one, responses have no CORS headers, and browsers allow nothing.
 #[derive(Clone, Debug)]

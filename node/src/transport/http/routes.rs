@@ -19,9 +19,10 @@ use super::body::RequestBody;
 use super::cookie::{header_text, set_cookie};
 use super::worker_proxy;
 use crate::adapter::{Deflate, Encoded, Outbox};
-use crate::engineio::{Encoding, RequestError, Sid, TransportKind, TrustProxy, open_packet};
-use crate::limits::ExceededRate;
-use crate::metrics::events::Visitor;
+use crate::protocol::engineio;
+use crate::protocol::engineio::{
+    Encoding, RequestError, Sid, TransportKind, TrustProxy, open_packet,
+};
 use crate::transport::connection::ConnectionTask;
 use crate::transport::connection::connection_registry::{ConnectionHandle, RegistryGuard};
 use crate::transport::connection_handler::{ConnectionHandler, Denied, Handshake, Refusal};
@@ -34,7 +35,9 @@ use crate::transport::relay::Relayed;
 use crate::transport::websocket::deflate::negotiate;
 use crate::transport::websocket::{Closing, WebSocket};
 use crate::transport::{Transport, connection, polling, websocket};
-use crate::{engineio, metrics, random};
+use crate::util::limits::ExceededRate;
+use crate::util::metrics::events::Visitor;
+use crate::util::{metrics, random};
 
 /// The delay between the response to a WebSocket handshake and the open packet. Some clients, such
 /// as those of the official test suites, begin to listen only after the handshake. They lose a

@@ -7,7 +7,7 @@
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, Semaphore};
 
-use crate::fairness::yield_to_all;
+use crate::util::fairness::yield_to_all;
 
 const STREAMS_AT_ONCE: usize = 32;
 

@@ -41,11 +41,12 @@ use super::http::stream::{HttpStream, Stream, StreamSource};
 use super::polling::PollingCommand;
 use super::shutdown::{STEP, end_relayed};
 use super::{Transport, websocket};
-use crate::engineio::{EngineConfig, Sid, TransportKind};
-use crate::metrics::Counter;
-use crate::peers::{Accepted, OpenError, StopNotifier, Tunnel, Tunnels};
+use crate::adapter::peers::{Accepted, OpenError, StopNotifier, Tunnel, Tunnels};
+use crate::protocol::engineio;
+use crate::protocol::engineio::{EngineConfig, Sid, TransportKind};
 use crate::transport::connection_handler::NodeOnly;
-use crate::{engineio, metrics};
+use crate::util::metrics;
+use crate::util::metrics::Counter;
 use splice::Splice;
 
 /// The result of the attempt to relay a request.

@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::super::websocket::{CLOSE_TIMEOUT, is_dropped};
-use crate::peers::Tunnel;
+use crate::adapter::peers::Tunnel;
 use crate::transport::websocket::frames::Scratch;
 
 /// Passes bytes on in both directions. From each side it reads only what the other side takes at

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, header};
 
 use super::frames::FrameError;
 use crate::adapter::Deflate;
-use crate::engineio::CompressionConfig;
+use crate::protocol::engineio::CompressionConfig;
 
 const ANSWER: &str = "permessage-deflate; server_no_context_takeover; client_no_context_takeover";
 

@@ -28,7 +28,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Control};
 
 use crate::adapter::{Deflate, Encoded, Outbox};
-use crate::engineio::{Encoding, Packet};
+use crate::protocol::engineio::{Encoding, Packet};
 
 use super::http::stream::{HttpStream, Stream};
 use super::late_input::LateInput;

@@ -3,7 +3,7 @@
 use tokio::time::Instant;
 
 use super::*;
-use crate::peers::Broadcast;
+use crate::adapter::peers::Broadcast;
 use crate::state::FeatureLevel;
 
 impl Node {
@@ -139,7 +139,7 @@ async fn waiting_questions_are_limited_by_their_size() {
     let mut questions = cluster.questions().unwrap();
     for _ in 0..2 {
         for _ in 0..5 {
-            let question = crate::peers::Question::ServerEvent(large.clone());
+            let question = crate::adapter::peers::Question::ServerEvent(large.clone());
             cluster.handle_question(7, None, "/".into(), question);
         }
         assert_eq!(std::iter::from_fn(|| questions.try_recv().ok()).count(), 3);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::engineio::CloseReason;
+use crate::protocol::engineio::CloseReason;
 use crate::state::Outcome;
 
 const DIRECT: EmitFlags =

@@ -39,8 +39,8 @@ use crate::raft::proposals::{ProposalQueue, ProposeTask, QueueLimits};
 use crate::raft::storage::fresh_id::identity_for_start;
 use crate::raft::storage::log_mark::keep_log_mark;
 use crate::raft::storage::{MemoryDisk, Storage};
-use crate::random;
 use crate::state::{FeatureLevel, State};
+use crate::util::random;
 use start_openraft::{StartedConsensus, start_consensus};
 use start_options::{Options, RaftStartError, Threads};
 
@@ -62,7 +62,7 @@ async fn start(options: Options) -> Result<Raft, RaftStartError> {
     };
     let handle = own_threads.as_ref().map_or_else(Handle::current, |own| own.handle().clone());
     if own_threads.is_some() {
-        crate::interim_log::use_on_runtime(&handle).await;
+        crate::util::interim_log::use_on_runtime(&handle).await;
     }
     // openraft spawns its tasks on the runtime on which it is created.
     let tasks = TaskTracker::new();

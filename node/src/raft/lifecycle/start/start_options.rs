@@ -3,14 +3,14 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::errors::FULL_DISK_REMEDY;
-use crate::net::Dialer;
 use crate::raft::base::cluster_clock::Clock;
 use crate::raft::config::{ClusterConfig, InvalidRaftSetting, RaftConfig};
 use crate::raft::membership::SessionLimit;
 use crate::raft::parcels::ParcelSettings;
 use crate::raft::storage::MemoryDisk;
 use crate::state::SessionKeys;
+use crate::util::errors::FULL_DISK_REMEDY;
+use crate::util::net::Dialer;
 
 /// The threads on which consensus runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

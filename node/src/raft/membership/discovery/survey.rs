@@ -17,7 +17,7 @@ use super::findings::Finding;
 use super::peer_discovery::{ANSWER_TIMEOUT, introduction, query_peer, resolve_seeds};
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::NodeId;
-use crate::ticks::sleep_about;
+use crate::util::ticks::sleep_about;
 
 /// Time between two rounds of the leader. An empty node waits longer than this for a call before
 /// it founds a cluster.

@@ -28,7 +28,7 @@ use crate::raft::Raft;
 use crate::raft::network::client_pool::ConnectionKind;
 use crate::raft::network::transfers::RECENT;
 use crate::state::{NodeId, NodeStatus};
-use crate::ticks::every;
+use crate::util::ticks::every;
 pub(crate) use contacts::{Contacts, LinkState, PeerLinks};
 pub(crate) use diagnosis::Sickness;
 use diagnosis::{Diagnosis, MAX_ROUND, PeerHealth, Symptoms};

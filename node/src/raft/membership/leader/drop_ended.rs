@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::{Change, State};
-use crate::ticks::every;
+use crate::util::ticks::every;
 
 /// How often the leader checks whether there are such sockets.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::drop_ended::PAUSE;
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::{Change, State};
-use crate::ticks::every;
+use crate::util::ticks::every;
 
 /// How often the leader looks for expired data. Until then sessions use memory, and clients may
 /// recover for longer than their namespace promises.

@@ -28,7 +28,7 @@ use super::member::status::Status;
 use super::raft_shared::RaftShared;
 use crate::raft::network::transfers::CatchUp;
 use crate::state::{Change, FeatureLevel, NodeId, NodeStatus, Owner};
-use crate::ticks::every;
+use crate::util::ticks::every;
 use broken_links::Renewal;
 use drop_ended::drop_ended_sockets;
 use expiry::{expire_recovery_windows, expire_sessions};

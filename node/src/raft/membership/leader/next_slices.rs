@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::fairness::step_size;
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::{Change, State};
-use crate::ticks::every;
+use crate::util::fairness::step_size;
+use crate::util::ticks::every;
 
 /// How soon a new leader continues, and a failed slice is proposed again.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

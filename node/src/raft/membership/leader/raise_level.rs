@@ -11,10 +11,10 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::known_levels::ProposedRaise;
-use crate::errors::ErrorKind;
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::{Change, FeatureLevel, NodeId, Owner, State};
-use crate::ticks::every;
+use crate::util::errors::ErrorKind;
+use crate::util::ticks::every;
 
 /// How often the leader checks whether all members know a higher level.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -18,7 +18,7 @@ use crate::raft::base::types::{MemberInfo, TypeConfig};
 use crate::raft::membership::discovery::peer_discovery::query_member;
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::{Change, NodeId, NodeStatus, Owner, State};
-use crate::ticks::every;
+use crate::util::ticks::every;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

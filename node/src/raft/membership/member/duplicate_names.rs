@@ -11,7 +11,7 @@ use tracing::warn;
 
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::state::{NodeId, State};
-use crate::ticks::every;
+use crate::util::ticks::every;
 
 /// How long after the end of its lease a replaced node may still count as alive.
 const GRACE: Duration = Duration::from_secs(2);

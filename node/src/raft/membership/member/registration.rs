@@ -35,8 +35,8 @@ use crate::raft::network::client_pool::{ConnectionKind, NodeClient};
 use crate::raft::network::wire::encode_proposal;
 use crate::raft::proposals::leader_client::{LeaderClient, Propose};
 use crate::raft::storage::identity::Identity;
-use crate::random;
 use crate::state::{Change, FeatureLevel, Incarnation, NodeUp, Proposal};
+use crate::util::random;
 
 /// How long an attempt to register may take before it is repeated. The state recognizes a repeated
 /// registration by its boot number.

@@ -8,7 +8,7 @@ use proto::worker_change::Step;
 
 use super::WireError;
 use super::presence::{step_from_wire, step_to_wire};
-use crate::socketio::Payload;
+use crate::protocol::socketio::Payload;
 use crate::state::{
     AddressedNotice, CallKey, CallerLink, CallerUp, Calls, Change, CopyData, EmptySpan,
     FeatureLevel, LoadedData, LogPosition, Login, NewData, NodeUp, Once, Packet, PatchPiece, Pid,

@@ -301,8 +301,8 @@ mod tests {
     use smallvec::smallvec;
 
     use super::*;
+    use crate::protocol::socketio::Payload;
     use crate::raft::network::wire::change::tests::every_change;
-    use crate::socketio::Payload;
     use crate::state::{FeatureLevel, Packet, Target};
 
     fn packet(namespace: &str, target: Target, edit: fn(&mut Packet)) -> Change {

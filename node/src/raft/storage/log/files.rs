@@ -17,7 +17,7 @@ use super::open_file::OpenFile;
 use crate::raft::base::disk_times::DiskTimes;
 use crate::raft::base::types::TypeConfig;
 use crate::raft::config::Durability;
-use crate::system;
+use crate::util::system;
 
 /// Each file begins with these bytes. The last one is the number of the file's format.
 pub(super) const MAGIC: &[u8; 8] = b"flotlog1";

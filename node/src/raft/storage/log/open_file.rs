@@ -8,7 +8,7 @@ use std::io::{self, Seek as _, SeekFrom, Write as _};
 
 use tracing::debug;
 
-use crate::system;
+use crate::util::system;
 
 /// Small, because a commit waits for these zeros.
 const ZERO_BYTES: usize = 256 << 10;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-pub use crate::auth::Secret;
-use crate::engineio::{CookieConfig, InvalidSetting, SameSite};
+use crate::protocol::engineio::{CookieConfig, InvalidSetting, SameSite};
+pub use crate::server::auth::Secret;
 
 /// The settings of sessions: the section `[session]`. If `sources` is empty, each connection has a
 /// session of its own.

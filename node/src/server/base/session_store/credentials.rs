@@ -4,7 +4,7 @@ use http::{HeaderMap, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use crate::engineio::query_parameter;
+use crate::protocol::engineio::query_parameter;
 use crate::transport::{cookie_pairs, decode_cookie};
 
 /// The characters that JavaScript's `encodeURIComponent` does not encode.

@@ -18,11 +18,11 @@ use tokio::sync::oneshot;
 
 use super::session_results::Reading;
 use super::sessions::SessionRef;
-use crate::errors::ErrorKind;
 use crate::raft::{ChangeResult, Receipt, Waiter};
 use crate::server::base::error::{Cause, Error};
 use crate::server::base::handler_calls::log_unawaited;
 use crate::state::{Change, NodeId, Outcome, SessionId, next_revision};
+use crate::util::errors::ErrorKind;
 
 /// How often a write is tried before it fails with [`ErrorKind::SessionContended`].
 pub(super) const MAX_TRIES: usize = 1000;

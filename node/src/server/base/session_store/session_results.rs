@@ -2,9 +2,9 @@
 
 use serde_json::{Map, Value};
 
-use crate::errors::ErrorKind;
 use crate::raft::ProposeError;
 use crate::server::base::error::{Cause, Error};
+use crate::util::errors::ErrorKind;
 
 /// The object of a session, as `Session::read` has returned it. Change it, and pass it to
 /// `Session::save`.

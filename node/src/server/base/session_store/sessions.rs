@@ -19,11 +19,11 @@ use http::{HeaderMap, HeaderValue, header};
 use super::config::{SessionConfig, SessionSource};
 use super::credentials;
 use super::token::{BadToken, Signer};
-use crate::engineio::CookieConfig;
-use crate::errors::ErrorKind;
+use crate::protocol::engineio::CookieConfig;
 use crate::state;
 use crate::state::SessionId;
 use crate::transport::write_cookie;
+use crate::util::errors::ErrorKind;
 
 /// The sessions that clients can return to (`session.sources` is set).
 pub(crate) struct Sessions {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::shared_windows::shared;
 use super::*;
-use crate::random::Sequence;
+use crate::util::random::Sequence;
 
 const NAMESPACES: [&str; 4] = ["/", "/a", "/b", "/own"];
 const SOCKETS: usize = 12;

@@ -12,7 +12,7 @@ use crate::raft::storage::log::files::{MAGIC, path_of};
 use crate::raft::storage::log::record;
 use crate::raft::storage::log::record::{LogState, ReadResult, Record, damaged};
 use crate::raft::storage::private_directory;
-use crate::system;
+use crate::util::system;
 
 const LOCK_FILE: &str = "lock";
 

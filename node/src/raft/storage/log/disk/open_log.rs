@@ -21,7 +21,7 @@ use crate::raft::storage::log::files::{LogFiles, LogWriter, WriteWaiter, path_of
 use crate::raft::storage::log::read_limit::{entry_len, take_bytes};
 use crate::raft::storage::log::record;
 use crate::raft::storage::log::record::{LogState, ReadResult, Record, damaged};
-use crate::system;
+use crate::util::system;
 
 /// How much a log keeps in one file, and in memory.
 #[derive(Clone, Copy, Debug)]

@@ -1,0 +1,135 @@
+//! Lets the numbered calls of a worker outlive its link, and tells the worker which are settled.
+//!
+//! The state has the number of the last applied call (`state/callers.rs`). A new link shuts the old
+//! one out in the log. The worker then repeats its later calls: see `repeated_calls.rs`.
+
+use crate::gateway::agent::link::Link;
+use crate::gateway::agent::stream::worker_stream::StreamEnd;
+use crate::gateway::placement::hash_of;
+#[cfg(feature = "planted-bugs")]
+use crate::gateway::planted::GatewayBug;
+use crate::state::{Caller, CallerLink, CallerUp, Calls, Change, FeatureLevel};
+
+/// The worker gets `settled` with each tick, and after calls of this size. One frame for each commit
+/// would double the messages of the link.
+const SETTLE_BYTES: usize = 256 << 10;
+
+#[derive(Default)]
+pub(crate) struct NumberedCalls {
+    /// Set once the link is in the log, or in the queue before all its calls.
+    pub(crate) link: Option<CallerLink>,
+    pub(crate) last_run: u64,
+    /// The last call whose change the queue has accepted.
+    last_queued: u64,
+    /// The last value of `settled`.
+    told: Option<u64>,
+    /// The size of the calls since then.
+    bytes: usize,
+    /// See [`Caller::outdated`].
+    pub(crate) outdated: u64,
+    /// This node is the whole cluster, and has restarted since the worker's last link.
+    pub(crate) follows_restart: bool,
+}
+
+impl NumberedCalls {
+    pub(crate) fn note_run(&mut self, number: u64, bytes: usize, is_queued: bool) {
+        self.last_run = number;
+        self.bytes += bytes;
+        #[cfg(feature = "planted-bugs")]
+        let is_queued = is_queued && !GatewayBug::CallsSettleEarly.is_planted();
+        if is_queued {
+            self.last_queued = number;
+        }
+    }
+
+    pub(crate) fn is_due(&self) -> bool {
+        self.bytes >= SETTLE_BYTES
+    }
+}
+
+impl Link {
+    /// Proposes the link, if it needs that. Returns false if the queue has refused it.
+    pub(crate) fn register_calls(&mut self) -> bool {
+        let raft = self.cluster.raft();
+        let Some(hello) = &self.hello.calls else { return true };
+        if self.calls.link.is_some() || raft.feature_level() < FeatureLevel::ELEVENTH {
+            return true;
+        }
+        let link = CallerLink { process: self.process, number: hello.link };
+        let holder = self.gateway.config.placement.is_some().then(|| self.holder_name());
+        let up = CallerUp { link, agent: self.id, sent: hello.sent, holder };
+        let previous = raft.read_state(|state| state.caller(link.process));
+        self.calls.follows_restart = raft.is_single_node()
+            && previous.is_some_and(|row| row.incarnation != self.outage.incarnation());
+        let propose = || raft.proposals().enqueue_without_receipt(Change::CallerUp(up.into()));
+        self.calls.link = self.one_entry().run(propose).ok().map(|()| link);
+        self.calls.link.is_some()
+    }
+
+    /// The name under which the worker holds placement keys.
+    pub(crate) fn holder_name(&self) -> u64 {
+        if self.hello.name.is_empty() { self.id } else { hash_of(&self.hello.name) }
+    }
+
+    /// Returns `settled` of the `welcome`. The link must be listed.
+    pub(crate) fn resume_calls(&mut self) -> Result<Option<u64>, StreamEnd> {
+        if self.is_replaced() {
+            return Err(StreamEnd::Replaced);
+        }
+        let row = self.caller();
+        self.calls.outdated = row.map_or(0, |row| row.outdated);
+        // After a move, the worker may not have begun to number.
+        self.calls.told = row.filter(|_| self.hello.ticket.is_none()).map(|row| row.applied);
+        #[cfg(feature = "planted-bugs")]
+        if GatewayBug::CallsRepeatTwice.is_planted() {
+            return Ok(self.calls.told.and(Some(0)));
+        }
+        Ok(self.calls.told)
+    }
+
+    fn caller(&self) -> Option<Caller> {
+        let link = self.calls.link?;
+        self.cluster.raft().read_state(|state| state.caller(link.process))
+    }
+
+    /// Whether the state skips the changes of this link.
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.caller().zip(self.calls.link).is_some_and(|(row, link)| row.link > link.number)
+    }
+
+    /// True even if the agent has stopped waiting for these calls.
+    pub(crate) fn has_uncommitted_calls(&self) -> bool {
+        self.caller().is_some_and(|row| row.applied < self.calls.last_queued)
+    }
+
+    /// A node without a lease cannot tell a cut from a lost quorum. So the worker keeps even the
+    /// calls that have failed, and repeats them if the others have declared this node dead.
+    pub(crate) fn settle_calls(&mut self) {
+        // The lease is read first, because a new one may belong to the next incarnation.
+        if self.calls.link.is_none()
+            || self.cluster.raft().proposals().is_fenced()
+            || self.has_node_ended()
+        {
+            return;
+        }
+        let settled = match self.caller() {
+            Some(row) if row.applied < self.calls.last_queued => row.applied,
+            _ => self.calls.last_run,
+        };
+        if self.calls.told.is_none_or(|told| told < settled) {
+            self.calls.told = Some(settled);
+            self.calls.bytes = 0;
+            self.outgoing.queue_frame("settled", format_args!("{settled}"));
+        }
+    }
+
+    /// Called at the end of the link. A single node delivers most emits without the log.
+    pub(crate) fn log_last_call(&self) {
+        let raft = self.cluster.raft();
+        if let Some(link) = self.calls.link.filter(|_| raft.is_single_node()) {
+            let calls = Change::Calls(Calls { link, last: self.calls.last_run, count: 0 });
+            // A queue that refuses this is not idle, so the last emits are in the log.
+            let _ = self.one_entry().run(|| raft.proposals().enqueue_without_receipt(calls));
+        }
+    }
+}

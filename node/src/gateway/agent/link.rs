@@ -1,0 +1,111 @@
+//! The state of a worker's link that all parts of its agent share.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::actions::numbered_calls::NumberedCalls;
+use super::actions::used_namespace::UsedNamespace;
+use super::cores::link_phase::LinkPhase;
+use super::cores::outage::Outage;
+use super::cores::outgoing::Outgoing;
+use super::cores::sockets::Sockets;
+use super::pending_changes::PendingChanges;
+use super::stream::worker_stream::StreamEnd;
+use crate::adapter::Cluster;
+use crate::gateway::Gateway;
+use crate::gateway::placement::hash_of;
+use crate::gateway::protocol::{Hello, WorkerCommand};
+use crate::gateway::router::WorkerId;
+use crate::raft::{Persistence, ProposalQueue, Status};
+
+pub(super) struct Link {
+    pub(super) gateway: Arc<Gateway>,
+    pub(super) cluster: Arc<Cluster>,
+    /// The agent's id. Random, so that a restarted node does not use it again. A move keeps it.
+    pub(super) id: u64,
+    /// Names the worker's process across its links. Random if its hello has no `calls`.
+    pub(super) process: u64,
+    pub(super) hello: Hello,
+    /// The id of the worker in the router of this node.
+    pub(super) worker: WorkerId,
+    pub(super) phase: LinkPhase,
+    pub(super) outage: Outage,
+    pub(super) sockets: Sockets<UsedNamespace>,
+    pub(super) outgoing: Outgoing,
+    pub(super) pending: PendingChanges,
+    pub(super) calls: NumberedCalls,
+    /// Set if the agent must carry out no further frame, although its node lives.
+    pub(super) end: Option<StreamEnd>,
+}
+
+/// Makes proposed changes persistent, and puts them into one log entry.
+pub(super) struct OneEntry(ProposalQueue, Persistence);
+
+impl OneEntry {
+    pub(super) fn run<R>(self, propose: impl FnOnce() -> R) -> R {
+        self.0.in_one_entry(self.1, propose)
+    }
+
+    /// For the end of a channel, which must arrive even if the worker has another link.
+    pub(super) fn even_if_replaced(self) -> Self {
+        Self(self.0, Persistence { link: None, ..self.1 })
+    }
+}
+
+impl Link {
+    pub(super) fn new(gateway: Arc<Gateway>, hello: Hello) -> Self {
+        let cluster = gateway.io.cluster().clone();
+        let id = crate::util::random::number();
+        Self {
+            // No incarnation has the number 0, so the agent then ends at once.
+            outage: Outage::new(cluster.raft().incarnation().unwrap_or(0), gateway.node.lease)
+                .with_stall_grace(gateway.stall_grace()),
+            gateway,
+            cluster,
+            id,
+            process: hello.calls.as_ref().map_or(id, |calls| hash_of(&calls.process)),
+            hello,
+            worker: WorkerId::NONE,
+            phase: LinkPhase::default(),
+            sockets: Sockets::new(),
+            outgoing: Outgoing::default(),
+            pending: PendingChanges::default(),
+            calls: NumberedCalls::default(),
+            end: None,
+        }
+    }
+
+    pub(super) fn one_entry(&self) -> OneEntry {
+        let passes_fence = self.outage.waits_for_quorum();
+        let incarnation = self.outage.incarnation();
+        let persistence = Persistence { incarnation, passes_fence, link: self.calls.link };
+        OneEntry(self.cluster.raft().proposals().clone(), persistence)
+    }
+
+    pub(super) fn tell_own_router(&self, command: WorkerCommand) {
+        self.gateway.route(|router, facts| router.handle_command(self.worker, command, facts));
+    }
+
+    pub(super) fn has_node_ended(&mut self) -> bool {
+        self.outage.handle_incarnation(self.cluster.raft().incarnation());
+        self.outage.has_node_ended()
+    }
+
+    /// After a long pause, the node reads events whose clients may have recovered elsewhere. These
+    /// events wait until the node knows whether it was declared dead.
+    pub(super) fn holds_old_events(&mut self) -> bool {
+        self.sockets.uses_recovery
+            && self.outgoing.message().count > 0
+            && self.hello.abilities().is_replaced_by_reconnect()
+            && self.outage.is_resuming(Instant::now())
+    }
+
+    /// With placement, a node without a lease gives its workers no events. Their keys may belong
+    /// to other workers already.
+    pub(super) fn may_write(&self) -> bool {
+        let status = || self.cluster.raft().current_status();
+        self.gateway.config.placement.is_none()
+            || !matches!(status(), Status::Fenced | Status::Down)
+    }
+}

@@ -1,0 +1,305 @@
+//! Tracks the changes that an agent has proposed, and holds the steps that must come after them.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, Weak};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::actions::used_namespace::UsedNamespace;
+use super::actions::waiting_removals::WaitingRemovals;
+use super::cores::action_order::{ActionOrder, Mark, StepNumber};
+use crate::adapter::AnswersFuture;
+use crate::gateway::protocol::{RouterSlot, Selection, SocketNumber, WorkerCommand, WorkerFrame};
+use crate::gateway::{Gateway, lock};
+use crate::protocol::socketio::Payload;
+use crate::server::{Agreed, ErrorKind};
+use crate::state::{Namespace, Rooms, Target};
+
+/// Work that the agent does once the change of the step, and all earlier changes, are committed or
+/// have failed.
+pub(super) enum PendingStep {
+    /// An emit. If it fails, the worker gets a warning, except for [`ErrorKind::Gone`].
+    Action,
+    /// A volatile emit in the log. If it fails, it only counts as dropped.
+    Volatile,
+    /// An action that joins or leaves rooms.
+    Rooms(RoomChange),
+    /// A request that waits for the earlier changes. The steps behind `after` were pending.
+    Barrier { request: u64, namespace: Arc<UsedNamespace>, after: StepNumber },
+    /// An action that ends one socket, and its connection too if the flag is set.
+    Disconnect(SocketNumber, bool),
+    /// An action that ends the sockets of a selection in this namespace.
+    DisconnectAll(Namespace),
+    /// An action that changes a session.
+    Session(SocketNumber),
+    /// An emit with an ack. If it has succeeded, the agent starts to pass its answers to the
+    /// worker.
+    AckRequest(Box<AckRequest>),
+    /// A notice with replies for the router of another node. The agent sends it directly if it was
+    /// not proposed to the log (`is_logged`), or if the queue has refused it.
+    Replies { slot: RouterSlot, number: u64, is_logged: bool },
+    /// An ack for a client of this node that was proposed to the log. If the queue has refused it,
+    /// the agent sends the ack directly.
+    Ack { socket: SocketNumber, ack: u64, answer: Payload },
+    /// A `data`, `done` or `watch_outbox` for the router of this node.
+    OwnReply(Box<WorkerCommand>),
+    /// Tells the router of this node that actions before this step have failed.
+    Failure,
+    /// A `server_emit` or a `server_answer` that waits for earlier joins and leaves.
+    ServerEvent(Box<WorkerFrame>),
+    /// A `fetch` with its request and its deadline. It waits so that it sees the earlier joins.
+    Fetch(Selection, u64, Vec<Confirmation>, Option<tokio::time::Instant>),
+}
+
+/// An emit whose recipients answer.
+pub(super) struct AckRequest {
+    pub(super) request: u64,
+    /// `None` if the emit was refused.
+    pub(super) answers: Option<AnswersFuture>,
+    pub(super) timeout: Duration,
+    pub(super) namespace: Arc<UsedNamespace>,
+    pub(super) target: ActionTarget,
+}
+
+/// A join or a leave.
+pub(super) struct RoomChange {
+    /// 0 if the worker does not await its end.
+    pub(super) request: u64,
+    pub(super) namespace: Arc<UsedNamespace>,
+    pub(super) target: ActionTarget,
+    /// The rooms of a leave.
+    pub(super) left: Rooms,
+    /// For [`ActionTarget::Selection`].
+    pub(super) selected: Option<Box<Target>>,
+}
+
+impl RoomChange {
+    pub(super) fn new(request: u64, namespace: Arc<UsedNamespace>, target: ActionTarget) -> Self {
+        let left = Rooms::new();
+        Self { request, namespace, target, left, selected: None }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ActionTarget {
+    /// One socket, as in the frame `send`.
+    Socket(SocketNumber),
+    /// The sockets of a namespace or of rooms, as in the frame `emit`.
+    Selection,
+}
+
+/// Resolves when a router has handled the replies that came before a `fetch`, or is lost.
+pub(super) type Confirmation = oneshot::Receiver<()>;
+
+/// What has become of the change of a step.
+#[derive(Debug)]
+pub(super) enum StepOutcome {
+    Done,
+    /// The change was invalid, the queue has refused it, or the agent waits no longer.
+    Failed(ErrorKind),
+    /// The incarnation of the node has ended, or the worker has another link. If `is_certain`, the
+    /// change was not committed.
+    Lost {
+        is_certain: bool,
+    },
+}
+
+struct Step {
+    change: Option<Agreed>,
+    /// The queue has accepted the change. It is persistent, so it fails only with the node.
+    is_accepted: bool,
+    step: PendingStep,
+}
+
+/// Acks for clients of this node that wait for a packet.
+enum BufferedAcks {
+    Waiting(Vec<(SocketNumber, u64, Payload)>),
+    Committed,
+    Lost,
+}
+
+impl BufferedAcks {
+    fn release(&mut self, gateway: &Gateway, is_committed: bool) {
+        let outcome = if is_committed { Self::Committed } else { Self::Lost };
+        if let Self::Waiting(acks) = std::mem::replace(self, outcome)
+            && is_committed
+        {
+            gateway.route(|router, _| {
+                acks.into_iter().for_each(|(socket, ack, args)| router.send_ack(socket, ack, args))
+            });
+        }
+    }
+}
+
+/// The last action, if it is a replicated emit.
+struct LastPacket {
+    namespace: Namespace,
+    acks: Option<Arc<Mutex<BufferedAcks>>>,
+}
+
+#[derive(Default)]
+pub(super) struct PendingChanges {
+    steps: VecDeque<Step>,
+    last_packet: Option<LastPacket>,
+    /// Alive until the sliced call of the worker has ended, also after `give_up`.
+    sliced_call: Weak<()>,
+    pub(super) order: ActionOrder,
+    pub(super) removals: WaitingRemovals,
+}
+
+impl PendingChanges {
+    pub(super) fn push(&mut self, change: Option<Agreed>, step: PendingStep) {
+        let is_accepted = change.as_ref().is_some_and(Agreed::is_pending);
+        self.steps.push_back(Step { change, is_accepted, step });
+        self.order.push();
+    }
+
+    /// Adds an action. `packet_of` is its namespace, if it is an emit.
+    pub(super) fn push_action(
+        &mut self,
+        action: Agreed,
+        step: PendingStep,
+        packet_of: Option<&Namespace>,
+    ) {
+        self.push(Some(action), step);
+        if self.steps.back().is_some_and(|step| step.is_accepted) {
+            self.order.mark(Mark::Action);
+            self.last_packet =
+                packet_of.map(|name| LastPacket { namespace: name.clone(), acks: None });
+        }
+    }
+
+    /// Notes an action that later changes could overtake, because it has slices.
+    pub(super) fn begin_sliced_call(&mut self, action: Agreed) -> Agreed {
+        // Without a quorum, the worker goes on while its earlier call still runs.
+        let running = self.sliced_call.upgrade().unwrap_or_default();
+        self.sliced_call = Arc::downgrade(&running);
+        action.inspect(move |_| drop(running))
+    }
+
+    pub(super) fn has_sliced_call(&self) -> bool {
+        self.sliced_call.strong_count() > 0
+    }
+
+    /// Whether an ack in this namespace can [wait for the last action](Self::buffer_ack).
+    pub(super) fn can_buffer_ack(&self, namespace: &Namespace) -> bool {
+        self.order.awaits(Mark::Action)
+            && self.last_packet.as_ref().is_some_and(|packet| packet.namespace == *namespace)
+    }
+
+    /// Lets the delivery task send an ack directly behind the last action. This keeps the ack
+    /// before later packets, without a change of its own in the log.
+    pub(super) fn buffer_ack(
+        &mut self,
+        gateway: &Arc<Gateway>,
+        socket: SocketNumber,
+        ack: u64,
+        answer: Payload,
+    ) {
+        let index = self.order.last_with(Mark::Action) - self.order.finished() - 1;
+        let step = &mut self.steps[index as usize];
+        let Some(packet) = &mut self.last_packet else { return };
+        let buffer = packet.acks.get_or_insert_with(|| {
+            let buffer = Arc::new(Mutex::new(BufferedAcks::Waiting(Vec::new())));
+            let (acks, gateway) = (buffer.clone(), gateway.clone());
+            let release = move |is_committed| lock(&acks).release(&gateway, is_committed);
+            step.change = step.change.take().map(|change| change.inspect(release));
+            buffer
+        });
+        match &mut *lock(buffer) {
+            BufferedAcks::Waiting(acks) => acks.push((socket, ack, answer)),
+            BufferedAcks::Committed => gateway.route(|it, _| it.send_ack(socket, ack, answer)),
+            BufferedAcks::Lost => {}
+        }
+    }
+
+    /// Stops waiting for the cluster: all pending changes count as failed, although they may still
+    /// be committed. Acks that wait in the log are sent only then.
+    pub(super) fn give_up(&mut self) {
+        self.give_up_from(0);
+    }
+
+    pub(super) fn give_up_last(&mut self) {
+        self.give_up_from(self.steps.len().saturating_sub(1));
+    }
+
+    fn give_up_from(&mut self, first: usize) {
+        self.last_packet = None;
+        let error = if self.has_sliced_call() { ErrorKind::Timeout } else { ErrorKind::NoQuorum };
+        for step in self.steps.range_mut(first..) {
+            let was_accepted = std::mem::take(&mut step.is_accepted);
+            if matches!(step.step, PendingStep::Ack { .. }) {
+                (step.change, step.step) = (None, PendingStep::Action);
+            } else if let Some(change) = step.change.take() {
+                let error = if was_accepted { error } else { ErrorKind::NoQuorum };
+                step.change = Some(Agreed::refused(error));
+                match &step.step {
+                    PendingStep::Rooms(it) if !it.left.is_empty() => {
+                        self.removals.add(it.namespace.adapter.name(), &it.left, change);
+                    }
+                    PendingStep::DisconnectAll(name) => self.removals.add(name, &[], change),
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.steps.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// Takes the oldest step once its change is committed or has failed.
+    pub(super) fn poll_next(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<(PendingStep, StepOutcome)> {
+        let result = match self.steps.front_mut() {
+            Some(Step { change: Some(change), .. }) => ready!(change.poll_detailed(context)),
+            Some(_) => Ok(()),
+            None => return Poll::Pending,
+        };
+        self.order.pop();
+        let Step { is_accepted, step, .. } = self.steps.pop_front().expect("the first step exists");
+        let outcome = match result.map_err(|error| error.kind()) {
+            Ok(()) => StepOutcome::Done,
+            Err(ErrorKind::Timeout) if is_accepted => StepOutcome::Lost { is_certain: false },
+            Err(ErrorKind::NoQuorum | ErrorKind::Draining) if is_accepted => {
+                StepOutcome::Lost { is_certain: true }
+            }
+            Err(error) => StepOutcome::Failed(error),
+        };
+        Poll::Ready((step, outcome))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+    use crate::raft::Receipt;
+
+    #[test]
+    fn step_waits_for_all_earlier_changes_even_if_they_fail() {
+        let context = &mut Context::from_waker(Waker::noop());
+        let (mut pending, (waiter, receipt)) = (PendingChanges::default(), Receipt::pending());
+        pending.push(Some(receipt.into()), PendingStep::Action);
+        pending.push(None, PendingStep::Action);
+        pending.push(Some(Receipt::resolved(Err(ErrorKind::NoQuorum)).into()), PendingStep::Action);
+        assert!(pending.poll_next(context).is_pending() && pending.order.has(1));
+        waiter.resolve(Err(ErrorKind::NoQuorum));
+        assert!(matches!(
+            pending.poll_next(context),
+            Poll::Ready((_, StepOutcome::Lost { is_certain: true }))
+        ));
+        assert!(!pending.order.has(1) && pending.order.has(2));
+        assert!(matches!(pending.poll_next(context), Poll::Ready((_, StepOutcome::Done))));
+        assert!(matches!(pending.poll_next(context), Poll::Ready((_, StepOutcome::Failed(_)))));
+    }
+}

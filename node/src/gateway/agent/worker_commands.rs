@@ -1,0 +1,269 @@
+//! Passes each frame of a worker to the part that carries it out, and finishes the pending steps.
+
+use super::WorkerAgent;
+use super::actions::room_changes::{confirm_earlier_changes, finish_barrier, finish_rooms};
+use super::cores::action_order::Mark;
+use super::cores::link_phase::LinkStep;
+use super::pending_changes::{PendingStep, StepOutcome};
+use super::routers::agent_claims::{disconnect_at_router, settle_claims};
+use super::routers::channels::send_now;
+use super::stream::worker_stream::StreamEnd;
+use super::warnings::{Refused, code};
+#[cfg(feature = "planted-bugs")]
+use crate::gateway::planted::GatewayBug;
+use crate::gateway::protocol::{
+    SocketAction, SocketNumber, UNWANTED_ACK, WorkerCommand, WorkerFrame, WorkerReply, slot_of,
+};
+use crate::raft::ProposalQueue;
+use crate::server::ErrorKind;
+use crate::util::metrics::{CLIENT_LIMITS, DROPS_VOLATILE};
+
+/// How much of an invalid frame a warning quotes.
+const QUOTED_CHARS: usize = 80;
+
+impl WorkerAgent {
+    /// Carries out the incoming frames, up to one that must wait for pending changes.
+    pub(super) fn run_incoming(&mut self) {
+        if !self.has_ready_frame() {
+            return;
+        }
+        if self.link.has_node_ended() {
+            return self.incoming.frames.clear();
+        }
+        // The changes and the `done` of a message share one log entry: see `router_channel.rs`.
+        self.link.one_entry().run(|| {
+            while self.has_ready_frame()
+                && let Some(frame) = self.incoming.frames.pop_front()
+            {
+                self.run_call(frame);
+            }
+            self.data.finish_entry(&self.link, &self.incoming.frames);
+            self.flush_message();
+        });
+        settle_claims(&mut self.link, &mut self.channels);
+        self.listing.retry_unlisting(&mut self.link);
+    }
+
+    fn has_ready_frame(&self) -> bool {
+        let Self { link, channels, incoming, moves, requests, .. } = self;
+        incoming.frames.front().is_some_and(|frame| match &frame.command {
+            _ if incoming.is_held(link) || link.end.is_some() => false,
+            Some(WorkerCommand::Moved(Some(target))) => {
+                self.open_steps() == 0
+                    && !link.has_uncommitted_calls()
+                    && !moves.must_delay_move(channels, requests, *target)
+            }
+            Some(command) => !incoming.must_wait(link, command, channels.routers.own_slot()),
+            None => true,
+        })
+    }
+
+    /// Sends the replies of the frames that were carried out.
+    pub(super) fn flush_message(&mut self) {
+        let Self { link, channels, incoming, .. } = self;
+        channels.flush_replies(link);
+        if incoming.frames.is_empty() && link.outage.has_message_failed() {
+            link.outage.set_message_failed(false);
+            channels.routers.set_failed(false);
+            link.pending.push(None, PendingStep::Failure);
+            link.pending.order.mark(Mark::OwnReply);
+        }
+    }
+
+    /// Gives the frame's change its number. A removal never fails: it waits for the quorum, or
+    /// ends the link, so that the worker repeats it.
+    fn run_call(&mut self, frame: WorkerFrame) {
+        let is_removal = frame.command.as_ref().is_some_and(WorkerCommand::is_removal);
+        let (number, bytes) = (frame.call, frame.text.len());
+        if number == 0 && !is_removal {
+            return self.run_frame(frame);
+        }
+        let bytes = bytes + frame.attachments().iter().map(|it| it.len()).sum::<usize>();
+        let admission = ProposalQueue::as_call(number, is_removal, || self.run_frame(frame));
+        let Self { link, channels, .. } = self;
+        match admission {
+            Some(Err(ErrorKind::QueueFull | ErrorKind::Draining)) if is_removal => {
+                link.end = Some(StreamEnd::RemovalRefused);
+                return;
+            }
+            Some(Ok(())) if is_removal && !link.outage.waits_for_quorum() => {
+                link.pending.give_up_last();
+                channels.fail_message(link);
+            }
+            _ => {}
+        }
+        if number != 0 {
+            link.calls.note_run(number, bytes, admission == Some(Ok(())));
+        }
+    }
+
+    fn run_frame(&mut self, frame: WorkerFrame) {
+        self.data.handle_frame(&mut self.link, &frame);
+        let Self { link, channels, requests, listing, actions, server_events, load, .. } = self;
+        let is_repeated = |call| link.hello.calls.as_ref().is_some_and(|it| call <= it.sent);
+        match frame.command {
+            Some(command) if frame.call != 0 && is_repeated(frame.call) => {
+                actions.repeat_call(link, channels, frame.call, command)
+            }
+            Some(WorkerCommand::Reply(_, WorkerReply::Ack(_, UNWANTED_ACK))) => {}
+            Some(WorkerCommand::Reply(socket, WorkerReply::Ack(answer, ack)))
+                if slot_of(socket) == channels.routers.own_slot() =>
+            {
+                channels.ack_local_client(link, SocketNumber(socket), ack, answer)
+            }
+            // A `verdict` is an answer too, but no array.
+            Some(
+                WorkerCommand::ServerEmit { ref args, .. }
+                | WorkerCommand::Reply(_, WorkerReply::Answer(ref args)),
+            ) if args.starts_with('[') && server_events.must_delay_event(link, args) => {
+                link.pending.push(None, PendingStep::ServerEvent(Box::new(frame)));
+                link.pending.order.mark(Mark::ServerEvent);
+            }
+            Some(WorkerCommand::Reply(number, _)) => channels.handle_reply(link, number, frame),
+            Some(WorkerCommand::Socket(number, action)) => {
+                actions.handle_action(link, channels, number, action, frame.text)
+            }
+            Some(WorkerCommand::Selected(
+                selection,
+                SocketAction::Rooms { rooms, request: request @ 1.., .. },
+            )) if rooms.is_empty() => confirm_earlier_changes(link, &selection.namespace, request),
+            Some(WorkerCommand::Selected(selection, action)) => {
+                actions.act_on_selection(link, channels, selection, action)
+            }
+            Some(WorkerCommand::Fetch(selection, request, timeout)) => {
+                let confirmed = channels.confirm_replies(link);
+                let deadline = timeout.and_then(|it| tokio::time::Instant::now().checked_add(it));
+                link.pending
+                    .push(None, PendingStep::Fetch(selection, request, confirmed, deadline));
+            }
+            Some(WorkerCommand::Members { namespace, rooms, request }) => {
+                requests.members(link, &namespace, &rooms, request)
+            }
+            Some(WorkerCommand::ServerEmit { namespace, args, request }) => {
+                requests.server_emit(link, &namespace, &args, request)
+            }
+            Some(WorkerCommand::Namespaces(ref names)) => {
+                let before = std::mem::replace(&mut link.hello.namespaces, names.clone());
+                link.warn_of_hidden_namespace(&before);
+                channels.pass_to_all(link, frame)
+            }
+            Some(WorkerCommand::Done(count)) => channels.pass_done(link, count),
+            Some(WorkerCommand::Drain) => {
+                listing.list_as_draining(link);
+                channels.pass_to_all(link, frame);
+                #[cfg(feature = "planted-bugs")]
+                if GatewayBug::DrainSkipsOtherNodes.is_planted() {
+                    return link.phase.begin(LinkStep::Draining, [channels.routers.own_slot()]);
+                }
+                link.phase.begin(LinkStep::Draining, channels.routers.withdraw_offers())
+            }
+            Some(WorkerCommand::Release) => {
+                link.end_tenure();
+                listing.unlist(link, true);
+                channels.pass_to_all(link, frame);
+                link.phase.begin(LinkStep::Releasing, channels.routers.withdraw_offers())
+            }
+            Some(WorkerCommand::Backlog(backlog)) => load.note_backlog(backlog),
+            Some(WorkerCommand::Moved(target)) if target.is_none() || link.phase.stays() => {
+                self.handle_moved(target)
+            }
+            Some(
+                WorkerCommand::Moved(_) | WorkerCommand::OfAgent(_) | WorkerCommand::Earlier(..),
+            )
+            | None => {
+                let start: String = frame.text.chars().take(QUOTED_CHARS).collect();
+                let problem = format!("unknown or invalid frame: {start}");
+                link.warn(Refused::Frame, code::INVALID_FRAME, &problem);
+            }
+        }
+    }
+
+    /// Runs a step after all earlier changes are committed or have failed.
+    pub(super) fn finish_step(&mut self, step: PendingStep, outcome: StepOutcome) {
+        let Self { link, channels, requests, actions, server_events, .. } = self;
+        let is_reply = || matches!(step, PendingStep::Replies { .. } | PendingStep::Ack { .. });
+        let result = match outcome {
+            StepOutcome::Done => Ok(()),
+            StepOutcome::Failed(error) => Err(error),
+            StepOutcome::Lost { is_certain: true } if link.is_replaced() => {
+                link.end = Some(StreamEnd::Replaced);
+                // A reply goes directly, unless it follows a skipped action.
+                if !is_reply() && link.outage.lost_action().is_none() {
+                    channels.routers.iter_mut().for_each(|channel| channel.discard_unsent());
+                    link.outage.handle_skip();
+                }
+                Err(ErrorKind::NoQuorum)
+            }
+            StepOutcome::Lost { is_certain } => {
+                return link.outage.handle_loss((!is_reply()).then_some(is_certain));
+            }
+        };
+        match (step, result) {
+            // An event that may have had its effects does not go to the next worker.
+            (PendingStep::OwnReply(reply), _) if link.outage.lost_action() != Some(true) => {
+                link.tell_own_router(*reply)
+            }
+            _ if link.outage.lost_action().is_some() => {}
+            (PendingStep::ServerEvent(frame), _) => {
+                server_events.release_server_event(link, channels, requests, *frame)
+            }
+            (PendingStep::Failure, _) => {
+                link.gateway.route(|router, _| router.handle_failure(link.worker))
+            }
+            (
+                PendingStep::Action
+                | PendingStep::Disconnect(..)
+                | PendingStep::DisconnectAll(_)
+                | PendingStep::Session(_),
+                Ok(()) | Err(ErrorKind::Gone),
+            )
+            | (PendingStep::Ack { .. } | PendingStep::Volatile, Ok(()))
+            | (PendingStep::OwnReply(_), _) => {}
+            (PendingStep::Volatile, Err(_)) => DROPS_VOLATILE.add(1),
+            (PendingStep::Session(socket), Err(error)) => {
+                if matches!(error, ErrorKind::SessionTooLarge | ErrorKind::SessionsFull) {
+                    CLIENT_LIMITS.large_sessions.add(1);
+                }
+                link.warn_of_session(socket, error)
+            }
+            (PendingStep::Action, Err(error)) => link.warn_of_action(Refused::Frame, error),
+            (step @ (PendingStep::DisconnectAll(_) | PendingStep::Disconnect(..)), Err(error)) => {
+                link.warn_of_removal(Refused::Frame, error);
+                if let PendingStep::Disconnect(socket, close) = step {
+                    disconnect_at_router(link, channels, socket, close);
+                }
+            }
+            (PendingStep::Ack { socket, ack, answer }, Err(_)) => {
+                link.gateway.route(|router, _| router.send_ack(socket, ack, answer))
+            }
+            (PendingStep::Replies { slot, number, is_logged }, outcome) => {
+                if let Some(channel) = channels.routers.get(slot) {
+                    if is_logged && outcome.is_ok() {
+                        channel.mark_sendable(number);
+                    } else {
+                        send_now(channel, &link.cluster, number);
+                    }
+                }
+            }
+            (PendingStep::Rooms(change), result) => {
+                if result.is_ok() {
+                    server_events.note_room_change(&change.namespace.adapter);
+                }
+                finish_rooms(link, requests, change, result)
+            }
+            (PendingStep::Barrier { request, namespace, after }, _) => {
+                finish_barrier(link, requests, request, namespace, after)
+            }
+            (PendingStep::AckRequest(open), Ok(())) => requests.await_acks(link, *open),
+            (PendingStep::AckRequest(open), Err(error)) => {
+                let problem = format!("an emit has failed: {error}");
+                link.warn(Refused::Request(open.request), error.as_str(), &problem);
+                link.outgoing.end_request(open.request, false);
+            }
+            (PendingStep::Fetch(selection, request, confirmed, deadline), _) => {
+                let selected = actions.select(link, selection);
+                requests.fetch(link, selected, request, confirmed, deadline)
+            }
+        }
+    }
+}

@@ -1,0 +1,500 @@
+//! Connects the router to the server: middleware, handlers, and the checks that ask a worker.
+
+use std::future::ready;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use http::Extensions;
+use serde_json::{Value, json};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::checking_worker::CheckingWorker;
+use super::handshake_check::LateCheck;
+use super::routing::{
+    Facts, Item, KeptRequest, MAX_LOST_WORKERS, Router, SocketStart, WorkerId, WorkerQuestion,
+};
+use super::socket_handle::VerdictSender;
+use crate::adapter::Activity;
+#[cfg(feature = "planted-bugs")]
+use crate::gateway::planted::GatewayBug;
+use crate::gateway::protocol::{
+    Abilities, ConnectionNumber, Json, OLDEST_CLAIM, SocketNumber, Verdict,
+};
+use crate::gateway::{Gateway, Placement};
+use crate::protocol::engineio::ServerCause;
+use crate::server::{
+    ConnectError, EventError, Forbidden, Handshake, HandshakeDetails, Io, NamespaceHandle,
+    NoWorker, ParentNamespace, Reason, RecoveryChecker, RoomEvent, Socket,
+};
+use crate::transport::HandshakeRefusal;
+use crate::util::metrics::DROPS_EVENT_ENDED;
+use crate::util::metrics::worker_metrics::CLIENTS_TURNED_AWAY;
+
+/// What a client reads in the 503 if no worker can serve it.
+const NO_BACKEND: &str = "no backend";
+
+/// A question that has failed is repeated after this pause, so that it cannot spin.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Adds the parent that creates a namespace only if a worker says that it exists.
+pub(crate) fn add_parent(io: &Io, gateway: Weak<Gateway>) -> ParentNamespace {
+    io.try_of_when(move |name, auth| {
+        let gateway = gateway.upgrade();
+        let auth = if auth.is_null() { json!({}) } else { auth };
+        let question = WorkerQuestion::Namespace(format!("{},{auth}", Json(name)).into());
+        async move {
+            if let Some(gateway) = gateway
+                && let Ok((verdict, _)) = gateway.verdict(question).await
+            {
+                return Ok(verdict == Verdict::Accepted);
+            }
+            sleep(RETRY_PAUSE).await;
+            Err(NoWorker)
+        }
+    })
+}
+
+fn handshake_question(handshake: &Handshake) -> WorkerQuestion {
+    let HandshakeDetails { url, headers, address, secure, .. } =
+        HandshakeDetails::new(handshake, Value::Null);
+    let request = json!({
+        "id": &*handshake.sid,
+        "url": url,
+        "method": "GET",
+        "headers": headers,
+        "address": address,
+        "port": handshake.address.port(),
+        "secure": secure,
+    });
+    WorkerQuestion::Handshake(request.to_string().into())
+}
+
+impl RecoveryChecker for Gateway {
+    fn prepare(self: Arc<Self>, socket: Socket) -> BoxFuture<'static, Result<(), ConnectError>> {
+        Box::pin(async move {
+            if !self.router().workers.unreleased().any(|worker| worker.abilities.admits) {
+                return Ok(());
+            }
+            socket.recipient().hold_packets();
+            self.check_late_handshake(&socket).await
+        })
+    }
+
+    fn check(self: Arc<Self>, socket: &Socket) {
+        let (number, _) = self.add_socket(socket, None);
+        self.route(|router, facts| router.announce_held(number, facts));
+    }
+
+    fn handle_ending(&self, socket: &Socket) {
+        // This socket has run no `disconnecting` handler, but a worker may still get its `connect`.
+        self.keep_rooms_at_end(socket);
+    }
+
+    fn handle_end(&self, socket: &Socket, reason: &'static str) {
+        self.route_end(socket, reason);
+    }
+}
+
+impl Gateway {
+    /// Runs the router with the number of a socket. Returns false if the socket has none.
+    fn route_for(
+        &self,
+        socket: &Socket,
+        decide: impl FnOnce(&mut Router, SocketNumber, &dyn Facts),
+    ) -> bool {
+        self.route(|router, facts| {
+            let number = router.table.with_claim(socket.id(), socket.recipient().claim);
+            number.map(|number| decide(router, number, facts)).is_some()
+        })
+    }
+
+    /// Keeps the rooms of an ending socket for a worker that gets the socket only afterwards. The
+    /// replicated state may have removed the socket by then. Call this before `route_end`.
+    fn keep_rooms_at_end(&self, socket: &Socket) {
+        let mut shell = self.router();
+        let number = shell.table.with_claim(socket.id(), socket.recipient().claim);
+        if let Some(it) = number.and_then(|number| shell.sockets.get_mut(&number)) {
+            it.rooms_at_end = it.last_rooms.clone().or_else(|| Some(it.rooms().into()));
+        }
+    }
+
+    fn route_end(&self, socket: &Socket, reason: &'static str) {
+        self.route_for(socket, |router, it, facts| router.handle_disconnected(it, reason, facts));
+    }
+
+    pub(crate) fn add_hooks(self: &Arc<Self>) {
+        let gateway = self.clone();
+        self.io.engine().check_handshake(Arc::new(move |handshake| {
+            Box::pin(gateway.clone().check_handshake(handshake))
+        }));
+        let gateway = self.clone();
+        self.io.on_new_namespace(move |namespace| {
+            if namespace.is_child_of(&gateway.parent) {
+                gateway.serve_namespace(&namespace);
+            }
+        });
+        self.serve_namespace(&self.io.of("/"));
+    }
+
+    fn serve_namespace(self: &Arc<Self>, namespace: &NamespaceHandle) {
+        let gateway = self.clone();
+        namespace.with(move |socket| gateway.clone().admit(socket));
+        namespace.0.set_recovery_checker(self.clone());
+        let gateway = self.clone();
+        namespace.on_connect(move |socket: Socket| {
+            gateway.handle_connected(&socket);
+            ready(())
+        });
+        let gateway = self.clone();
+        namespace.set_sink(Arc::new(move |socket, ack_id, payload| {
+            let event = payload.clone();
+            let now = Instant::now();
+            if !gateway
+                .route_for(socket, |router, it, _| router.handle_event(it, ack_id, event, now))
+            {
+                DROPS_EVENT_ENDED.add(1);
+                socket.report(Activity::EventDropped(payload, "its socket had ended"));
+            }
+        }));
+        let gateway = self.clone();
+        namespace.on_error(move |socket: Socket, error: EventError| {
+            let text = error.to_string();
+            gateway.route_for(&socket, |router, it, _| router.push_for(it, Item::Error(it, text)));
+            ready(())
+        });
+        let gateway = self.clone();
+        namespace.on_disconnecting(move |socket: Socket| {
+            gateway.keep_rooms_at_end(&socket);
+            ready(())
+        });
+        let gateway = self.clone();
+        namespace.on_disconnect(move |socket: Socket, Reason(reason): Reason| {
+            gateway.route_end(&socket, reason);
+            ready(())
+        });
+        let gateway = self.clone();
+        namespace.0.adapter.on_session_change(move |id| {
+            gateway.route(|router, _| {
+                router.table.newest_with(id).map(|it| router.handle_session(it))
+            });
+        });
+        let gateway = self.clone();
+        // The reports of the last joins and leaves may reach `watch_rooms` too late.
+        namespace.0.adapter.on_last_rooms(move |id, rooms| {
+            let mut shell = gateway.router();
+            if let Some(it) = shell.table.newest_with(id).and_then(|it| shell.sockets.get_mut(&it))
+            {
+                it.last_rooms = Some(rooms.into());
+            }
+        });
+        self.watch_rooms(namespace);
+    }
+
+    fn watch_rooms(self: &Arc<Self>, namespace: &NamespaceHandle) {
+        let gateway = self.clone();
+        let on_event = move |event| {
+            let (socket, room, is_member) = match event {
+                RoomEvent::Joined { room, socket } => (socket, room, true),
+                RoomEvent::Left { room, socket } => (socket, room, false),
+                RoomEvent::Created { .. } | RoomEvent::Deleted { .. } => return,
+            };
+            if room != socket.as_str() {
+                let change = Some((room, is_member));
+                gateway.route(|router, facts| router.handle_room(socket, change, facts));
+            }
+        };
+        let (gateway, watched) = (self.clone(), Arc::downgrade(&namespace.0));
+        namespace.0.watch_rooms_and_drops(on_event, move || {
+            let Some(namespace) = watched.upgrade().map(NamespaceHandle) else { return };
+            for socket in namespace.sockets() {
+                gateway.route(|router, facts| router.handle_room(socket.id(), None, facts));
+            }
+        });
+    }
+
+    /// A refused handshake is the best answer while there is no worker: the official client
+    /// reports a `connect_error`, and also tries again. But a handshake names no namespace, so it
+    /// must pass if this node serves any namespace without workers. It has no token either, so
+    /// with tokens it passes until a client with a valid one has waited in vain. Standbys cannot
+    /// check a handshake, so the same handshakes pass during a failover. The others wait for its end.
+    async fn check_handshake(
+        self: Arc<Self>,
+        handshake: Handshake,
+    ) -> Result<Extensions, HandshakeRefusal> {
+        if self.leaves_to_other_node(&handshake) {
+            return Err(HandshakeRefusal::Unavailable("this node has no worker; try another node"));
+        }
+        let mut extensions = Extensions::new();
+        let worker = self.checking_worker();
+        let is_missing = worker == CheckingWorker::Missing;
+        let has_waited = self.has_waited_in_vain.fetch_and(is_missing, Ordering::Relaxed);
+        let must_pass = || {
+            (self.io.tokens().is_some() && !has_waited)
+                || !self.io.has_only_children_of(&self.parent)
+        };
+        let is_late = match worker {
+            CheckingWorker::Found(id) if !self.checks_requests(id) => return Ok(extensions),
+            CheckingWorker::Found(_) => false,
+            CheckingWorker::OnlyStandbys if !self.any_worker(|it| it.checks_requests) => {
+                return Ok(extensions);
+            }
+            // Without `admits`, a recovery would skip the late check.
+            CheckingWorker::OnlyStandbys => must_pass() && self.any_worker(|it| it.admits),
+            CheckingWorker::Missing => must_pass(),
+        };
+        if is_late {
+            extensions.insert(LateCheck::default());
+            return Ok(extensions);
+        }
+        match self.stopping.run_until_cancelled(self.verdict(handshake_question(&handshake))).await
+        {
+            Some(Ok((Verdict::Accepted, _))) => Ok(extensions),
+            Some(Ok((Verdict::KeepsRequest, worker))) => {
+                extensions.insert(KeptRequest { id: handshake.sid, worker });
+                Ok(extensions)
+            }
+            Some(Ok((Verdict::Refused(message), _))) => {
+                let message = (!message.is_empty()).then_some(message);
+                Err(HandshakeRefusal::Forbidden(Forbidden { message }))
+            }
+            Some(Err(NoWorker)) | None => {
+                CLIENTS_TURNED_AWAY.add(1);
+                Err(HandshakeRefusal::Unavailable(NO_BACKEND))
+            }
+        }
+    }
+
+    /// Closes the connection of a client that no worker takes. Official clients try again after that,
+    /// but never after a CONNECT_ERROR. The returned error does not reach the client: a closed outbox
+    /// takes no packets.
+    fn turn_away(&self, socket: &Socket) -> ConnectError {
+        CLIENTS_TURNED_AWAY.add(1);
+        socket.conn().close_because(ServerCause::NoWorker);
+        ConnectError::new(NO_BACKEND)
+    }
+
+    /// Whether a client waits for a worker without a limit. A close would also end its other sockets.
+    fn must_stay(&self, socket: &Socket) -> bool {
+        socket.conn().has_connected_socket()
+    }
+
+    fn checks_requests(&self, worker: WorkerId) -> bool {
+        self.router().workers.get(worker).is_none_or(|worker| worker.abilities.checks_requests)
+    }
+
+    fn any_worker(&self, has: impl Fn(&Abilities) -> bool) -> bool {
+        self.router().workers.active().any(|worker| has(&worker.abilities))
+    }
+
+    /// Like a CONNECT, a check waits for a failover beyond `gateway.no_worker_timeout`.
+    async fn wait_for_checking_worker(&self) -> Result<WorkerId, NoWorker> {
+        loop {
+            match self.checking_worker() {
+                CheckingWorker::Found(worker) => return Ok(worker),
+                CheckingWorker::OnlyStandbys => self.wait_for_active_worker().await,
+                CheckingWorker::Missing => self.wait_for_worker().await?,
+            }
+        }
+    }
+
+    async fn wait_for_worker(&self) -> Result<(), NoWorker> {
+        let waiting = async {
+            loop {
+                let changed = self.signals.worker_available.notified();
+                if self.router().workers.available(Instant::now()).is_some() {
+                    return;
+                }
+                changed.await;
+            }
+        };
+        timeout(self.config.no_worker_timeout, waiting).await.map_err(|_elapsed| {
+            self.note_wait_in_vain();
+            NoWorker
+        })
+    }
+
+    /// Asks a worker to allow a handshake or a namespace. Asks another if the worker is lost.
+    /// A slow worker has as much time as for its middleware.
+    async fn verdict(&self, question: WorkerQuestion) -> Result<(Verdict, WorkerId), NoWorker> {
+        let asking = async {
+            let mut lost_workers = 0;
+            while lost_workers < MAX_LOST_WORKERS {
+                let worker = self.wait_for_checking_worker().await?;
+                if matches!(question, WorkerQuestion::Handshake(_)) && !self.checks_requests(worker)
+                {
+                    return Ok((Verdict::Accepted, worker));
+                }
+                let (sender, answer) = oneshot::channel();
+                if !self.route(|it, _| it.send_question(worker, question.clone(), Some(sender))) {
+                    sleep(RETRY_PAUSE).await;
+                } else if let Ok(text) = answer.await {
+                    // A malformed verdict refuses.
+                    let verdict = Verdict::parse(&text).unwrap_or(Verdict::Refused(String::new()));
+                    return Ok((verdict, worker));
+                } else {
+                    lost_workers += 1;
+                }
+            }
+            Err(NoWorker)
+        };
+        let limit = self.config.no_worker_timeout + self.io.connect_timeout();
+        timeout(limit, asking).await.unwrap_or(Err(NoWorker))
+    }
+
+    /// Lets a worker check the handshake of this socket, if it has a [`LateCheck`].
+    async fn check_late_handshake(&self, socket: &Socket) -> Result<(), ConnectError> {
+        let Some(LateCheck(result)) = socket.handshake().extensions.get() else { return Ok(()) };
+        match result.get_or_try_init(|| self.late_verdict(socket)).await {
+            Ok(_) | Err(None) => Ok(()),
+            Err(Some(error)) => Err(error),
+        }
+    }
+
+    /// Fails with `None` if the socket has left before a verdict.
+    async fn late_verdict(
+        &self,
+        socket: &Socket,
+    ) -> Result<Option<KeptRequest>, Option<ConnectError>> {
+        let handshake = socket.handshake();
+        while socket.recipient().is_connecting() {
+            match self.verdict(handshake_question(handshake)).await {
+                Ok((Verdict::Accepted, _)) => return Ok(None),
+                Ok((Verdict::KeepsRequest, worker)) => {
+                    return Ok(Some(KeptRequest { id: handshake.sid.clone(), worker }));
+                }
+                Ok((Verdict::Refused(message), _)) => {
+                    // The next handshake of the client gets this refusal, which does not stop it.
+                    socket.conn().close_because(ServerCause::WorkerClosed);
+                    return Err(Some(ConnectError::new(message)));
+                }
+                Err(NoWorker) if self.must_stay(socket) || socket.recipient().is_held() => {
+                    sleep(RETRY_PAUSE).await
+                }
+                Err(NoWorker) => return Err(Some(self.turn_away(socket))),
+            }
+        }
+        Err(None)
+    }
+
+    /// Whether the required check of a recovery can follow the claim. That depends on the workers,
+    /// so this waits for one.
+    async fn checks_after_claim(&self, socket: &Socket) -> Result<bool, ConnectError> {
+        while self.wait_for_worker().await.is_err() && socket.recipient().is_connecting() {
+            if !self.must_stay(socket) {
+                return Err(self.turn_away(socket));
+            }
+        }
+        let has_ended =
+            socket.auth_text().is_some_and(|auth| socket.adapter().has_missed_disconnect(&auth));
+        let router = self.router();
+        let mut abilities = router.workers.active().map(|worker| worker.abilities);
+        // A worker with a kept adapter must check first, so that it can prevent the claim.
+        Ok(!has_ended && abilities.all(|it| it.admits && !it.kept_adapter))
+    }
+
+    /// The middleware: waits for the verdict of the worker's middleware.
+    async fn admit(self: Arc<Self>, socket: Socket) -> Result<(), ConnectError> {
+        self.check_late_handshake(&socket).await?;
+        if socket.recovered() && self.checks_after_claim(&socket).await? {
+            socket.recipient().hold_packets();
+            return Ok(());
+        }
+        if !socket.recovered() {
+            self.wait_for_silent_nodes().await;
+        }
+        if !socket.recipient().is_connecting() {
+            return Ok(());
+        }
+        let (sender, mut answer) = oneshot::channel();
+        let (number, new_connection) = self.add_socket(&socket, Some(sender));
+        // Middleware may run outside of the connection's task. If the connection has closed
+        // meanwhile, the close handler that was just added never runs.
+        if let Some(connection) = new_connection
+            && let Some(reason) = socket.recipient().outbox.closing()
+        {
+            self.route(|router, facts| router.handle_closed(connection, reason.as_str(), facts));
+        }
+        // Slow middleware is no reason to turn a client away, nor is a full worker or a moving key.
+        let may_wait = || {
+            let router = self.router();
+            router.table.worker_of(number).is_some()
+                || router.workers.available(Instant::now()).is_some()
+                || self.must_stay(&socket)
+        };
+        let verdict = loop {
+            match timeout(self.config.no_worker_timeout.max(RETRY_PAUSE), &mut answer).await {
+                Ok(Ok(verdict)) => break verdict,
+                // The client has left this namespace, and may still be in others.
+                Ok(Err(_)) | Err(_) if !socket.recipient().is_connecting() => {
+                    break Err(ConnectError::new(NO_BACKEND));
+                }
+                Err(_) if may_wait() => {}
+                Ok(Err(_)) | Err(_) => {
+                    self.note_wait_in_vain();
+                    break Err(self.turn_away(&socket));
+                }
+            }
+        };
+        // The worker gets a recovered socket a second time, once its rooms and data are restored.
+        if verdict.is_err() || socket.recovered() || !socket.recipient().is_connecting() {
+            self.route(|router, facts| router.handle_disconnected(number, Reason::SERVER, facts));
+        }
+        verdict
+    }
+
+    fn handle_connected(self: &Arc<Self>, socket: &Socket) {
+        let is_known = self.route_for(socket, |router, number, _| {
+            // The worker has got a recovered socket as a connected one, for its check.
+            if !socket.recovered() {
+                router.handle_connected(number);
+            }
+        });
+        if !is_known {
+            self.add_socket(socket, None);
+        }
+    }
+
+    fn add_socket(
+        self: &Arc<Self>,
+        socket: &Socket,
+        middleware: Option<VerdictSender>,
+    ) -> (SocketNumber, Option<ConnectionNumber>) {
+        let claimed_at = match middleware {
+            _ if !socket.recovered() => OLDEST_CLAIM,
+            Some(_) => self.io.cluster().raft().applied_index(),
+            None => socket.adapter().claim_holds_at(socket.recipient()).unwrap_or(OLDEST_CLAIM),
+        };
+        let placement = self.config.placement.as_ref();
+        let key = placement.and_then(|it| it.key_of(socket.namespace_name(), socket.handshake()));
+        let awaits_ends = socket.recovered() && placement != Some(&Placement::Single);
+        #[cfg(feature = "planted-bugs")]
+        let awaits_ends = awaits_ends && !GatewayBug::ConnectsOvertakeEnds.is_planted();
+        let start = if middleware.is_some() {
+            SocketStart::InMiddleware
+        } else if awaits_ends {
+            self.route(|it, facts| it.ends.observe(&self.io.cluster().heard_peers(), facts.now()));
+            SocketStart::AfterOlderEnds
+        } else {
+            SocketStart::Connected
+        };
+        let copies_data = socket.adapter().recovery().is_some();
+        let (number, new_connection) =
+            self.router().add_socket(socket, claimed_at, key, start, middleware, copies_data);
+        if let Some(connection) = new_connection {
+            let gateway = self.clone();
+            socket.conn().on_upgrade(move || {
+                gateway.route(|router, _| router.push(connection, Item::Upgraded));
+                ready(())
+            });
+            let gateway = self.clone();
+            socket.conn().on_close(move |Reason(reason): Reason| {
+                gateway.route(|router, facts| router.handle_closed(connection, reason, facts));
+                ready(())
+            });
+        }
+        (number, new_connection)
+    }
+}

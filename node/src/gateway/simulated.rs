@@ -1,0 +1,74 @@
+//! Runs the gateway without ports, for the simulation in `cluster-tests/simulation/`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use super::planted::GatewayBug;
+use super::{Gateway, GatewayConfig, NodeDetails, Placement, lock};
+use crate::raft::config::ClusterConfig;
+use crate::server::Io;
+use crate::transport::Pace;
+use crate::util::net::BoxedIo;
+
+/// For all nodes of this thread: calls for more sockets than `size` have slices, which visit at most
+/// as many. And this many ends of sockets are proposed at once.
+pub fn set_step_size(size: Option<usize>) {
+    crate::util::fairness::SIMULATED_STEP.set(size);
+}
+
+/// The first step of a drain.
+pub fn stop_pacing_ends(io: &Io) {
+    io.cluster().ends.stop_pacing();
+}
+
+/// What `flotilla status` says about the direct packets of this node.
+pub fn lag_warnings(io: &Io, node_name: &str) -> Vec<String> {
+    io.cluster().lag_warnings(node_name)
+}
+
+pub struct SimulatedGateway(Arc<Gateway>);
+
+impl SimulatedGateway {
+    pub fn start(io: &Io, placement: Option<Placement>) -> Self {
+        let config = GatewayConfig { placement, ..GatewayConfig::default() };
+        let node = NodeDetails {
+            has_admin_ui: false,
+            is_for_development: false,
+            trial: None,
+            name: "simulated".to_owned(),
+            address: config.address,
+            client_port: 0,
+            client_path: String::new(),
+            proxy_secret: String::new(),
+            tls: None,
+            lease: ClusterConfig::default().lease,
+            drain_pace: Pace { rate: None, limit: Duration::ZERO },
+            notifies_workers: false,
+            settings: serde_json::Value::Null,
+            written_settings: Vec::new(),
+        };
+        Self(Gateway::start(io, config, node))
+    }
+
+    pub fn serve_worker(&self, stream: BoxedIo) {
+        self.0.io.cluster().spawn(self.0.clone().serve_simulated(stream));
+    }
+
+    /// The first step of a node that stops.
+    pub fn move_workers(&self) {
+        self.0.move_workers();
+    }
+
+    /// The last step, after all clients have left.
+    pub async fn finish(&self) {
+        self.0.finish().await;
+    }
+
+    /// The sizes of the tables that must become empty in a cluster without clients.
+    pub fn leftovers(&self) -> Vec<(&'static str, usize)> {
+        let mut sizes = self.0.router().leftovers();
+        sizes.push(("arrivals", lock(&self.0.arrivals).len()));
+        sizes.extend(lock(&self.0.agents).values().flat_map(|agent| agent.leftovers.clone()));
+        sizes
+    }
+}

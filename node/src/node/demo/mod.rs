@@ -1,0 +1,4 @@
+//! The built-in applications for trying and testing a node.
+
+pub mod conformance;
+pub mod relay;

@@ -1,0 +1,76 @@
+//! The calls `token` and `revoke`, for a Rust program.
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::call_error::CallError;
+use super::calls::{Call, Write};
+use super::revocations;
+use crate::server::Io;
+use crate::server::error::Error;
+use crate::util::errors::ErrorKind;
+use crate::util::metrics::push_metrics::{CallName, ErrorCode};
+
+/// These calls need the section `[auth]`, and a node that has started. They fail with
+/// [`ErrorKind::Token`] if the settings or the arguments do not fit.
+impl Io {
+    /// Signs a token for a client, with the first of `auth.secrets`.
+    ///
+    /// `claims` is an object with the user in `sub`. It may also have `session`, `rooms`,
+    /// `may_join`, `login`, and `expires_in` in seconds, as in the call `token` of the HTTP API.
+    pub fn sign_token(&self, claims: impl Serialize) -> Result<String, Error> {
+        let Call::Token { claims, lifetime } = parse(CallName::Token, &to_value(claims)?)? else {
+            unreachable!("the name selects the call")
+        };
+        Ok(revocations::tokens_of(self)?.sign(claims, lifetime).map_err(CallError::bad)?)
+    }
+
+    /// Disconnects a user on all nodes, and refuses all tokens that were signed for this user so
+    /// far. `user` is a string or a whole number. Takes up to a second.
+    pub fn revoke_tokens(
+        &self,
+        user: impl Serialize,
+    ) -> impl Future<Output = Result<(), Error>> + Send {
+        self.revoke(to_value(user).map(|user| json!({"sub": user})))
+    }
+
+    /// Like [`revoke_tokens`](Self::revoke_tokens), only for the tokens with this `login`.
+    pub fn revoke_login(
+        &self,
+        user: impl Serialize,
+        login: &str,
+    ) -> impl Future<Output = Result<(), Error>> + Send {
+        self.revoke(to_value(user).map(|user| json!({"sub": user, "login": login})))
+    }
+
+    async fn revoke(&self, body: Result<Value, Error>) -> Result<(), Error> {
+        let Call::Write(_, Write::Revoke { user, login }) = parse(CallName::Revoke, &body?)? else {
+            unreachable!("the name selects the call")
+        };
+        let before_ms = revocations::tokens_of(self)?.next_second().await;
+        let change = revocations::change(self, user, login.as_deref(), before_ms)?;
+        revocations::make_room(self, std::slice::from_ref(&change)).await?;
+        self.cluster().raft().proposals().enqueue(change).await?;
+        Ok(())
+    }
+}
+
+fn to_value(value: impl Serialize) -> Result<Value, Error> {
+    serde_json::to_value(value).map_err(Error::encode)
+}
+
+fn parse(name: CallName, body: &Value) -> Result<Call, CallError> {
+    Call::parse(name, body.to_string().as_bytes())
+}
+
+impl From<CallError> for Error {
+    fn from(error: CallError) -> Self {
+        match error.code {
+            ErrorCode::NoQuorum => ErrorKind::NoQuorum.into(),
+            ErrorCode::Timeout => ErrorKind::Timeout.into(),
+            ErrorCode::Draining => ErrorKind::Draining.into(),
+            ErrorCode::Overloaded => ErrorKind::QueueFull.into(),
+            _ => Self::token(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Small tools that every part may use.
+
+pub(crate) mod errors;
+pub(crate) mod failure_log;
+pub(crate) mod fairness;
+pub(crate) mod interim_log;
+pub(crate) mod keys;
+pub mod limits;
+pub mod metrics;
+pub mod net;
+pub mod random;
+pub mod scheduling;
+pub(crate) mod system;
+pub(crate) mod ticks;
