@@ -10,7 +10,7 @@ require("./lib/timers");
 require("./lib/ready-file");
 const { isOfTool } = require("./lib/dev-tools");
 const { expectServer, notePackage } = require("./lib/idle-process");
-const { noteReplacedEmitter, warnOfOldEmitter } = require("./lib/old-senders");
+const { guardOldEmitter, noteReplacedEmitter } = require("./lib/old-senders");
 const { defaults } = require("./lib/options");
 const { packageName } = require("./lib/program");
 const { handOverBeforeListeners } = require("./lib/shutdown");
@@ -82,9 +82,9 @@ prototype.load = function (file) {
     this.exports.Emitter = require("./lib/redis-emitter").replacementOf(this.exports.Emitter);
     return;
   }
-  warnOfOldEmitter(file);
   hasBegunPackage ||= file === packageFile;
   load.call(this, file);
+  guardOldEmitter(file, this);
   if (file === packageFile) replaceOwnCopy(this.exports);
   // The package loads this copy itself, and has no exports until it has finished.
   else if (file === ownCopy && (!hasBegunPackage || require.cache[String(packageFile)]?.loaded))

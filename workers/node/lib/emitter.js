@@ -28,20 +28,9 @@ const names = (rooms) => roomNames(Array.isArray(rooms) ? rooms : [rooms]);
 /** @param {string} name */
 const namespaceName = (name) => (name.startsWith("/") ? name : `/${name}`);
 
-/** @type {string | undefined} the option `key` of the first Redis emitter */
-let redisKey;
-
 /** @param {any} options of the Redis emitter */
 function checkRedisOptions(options) {
-  const key = options?.key || "socket.io";
-  redisKey ??= key;
-  if (key !== redisKey) {
-    throw new Error(
-      `Two Redis emitters have the keys "${redisKey}" and "${key}", but both would reach the same clients. ` +
-        "Give each application its own cluster, and use new Emitter({ url }) of @flotilla/socket.io/emitter for each",
-    );
-  }
-  if (key !== "socket.io")
+  if (options?.key && options.key !== "socket.io")
     printOnce(
       "emitter key",
       "The Redis emitter's option key has no effect: this emitter reaches all clients of the cluster at FLOTILLA_PUSH_URL. " +

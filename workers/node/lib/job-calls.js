@@ -1,4 +1,4 @@
-// The calls of a server that has not started, as in a job: sends them to the HTTP API, or reports them at the exit.
+// The calls of a server that has not started, as in a job: sends them to the HTTP API, or fails the exit.
 "use strict";
 
 const { role, variable } = require("./options");
@@ -56,6 +56,7 @@ class JobCalls {
   #push;
   #unconfirmed = 0;
   #dropped = 0;
+  #mayHaveLostCall = false;
   /** @type {string | undefined} why the last call has not reached the HTTP API */
   #failure;
   #worker;
@@ -87,8 +88,10 @@ class JobCalls {
     if (!call) return false;
     /** @param {any} error */
     const fail = (error) => {
-      if (error.happened === "unknown")
+      if (error.happened === "unknown") {
+        this.#mayHaveLostCall = true;
         return warn(`A call of a server that has not started may be lost. ${error.message}`);
+      }
       this.#failure = error.message;
       if (!this.#hasStarted)
         warnOnce("job call", `A call of a server that has not started was not sent. ${error.message}`);
@@ -144,6 +147,7 @@ class JobCalls {
 
   reportAtExit() {
     const count = this.#unconfirmed + (this.#hasStarted ? 0 : this.#dropped + this.#worker.queuedCalls);
+    if (!this.#hasStarted && (count > 0 || this.#mayHaveLostCall)) process.exitCode ||= 1;
     if (count === 0) return;
     const subject = `${count} ${count === 1 ? "call" : "calls"} of a Socket.IO server that has not started`;
     const outcome = this.#unconfirmed > 0 ? "may not have arrived" : "did not arrive";

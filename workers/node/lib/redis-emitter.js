@@ -24,6 +24,20 @@ const METHODS = /** @type {const} */ ([
 /** @type {ClusterEmitter | undefined} Applications create an emitter for each call, and expect one order. */
 let sharedEmitter;
 
+/** @type {string | undefined} the option `key` of the first emitter */
+let firstKey;
+
+/** @param {any} options */
+function checkKey(options) {
+  const key = options?.key || "socket.io";
+  firstKey ??= key;
+  if (key === firstKey) return;
+  throw new Error(
+    `Two Redis emitters have the keys "${firstKey}" and "${key}", but both would reach the same clients. ` +
+      "Give each application its own cluster, and use new Emitter({ url }) of @flotilla/socket.io/emitter for each",
+  );
+}
+
 /** @param {string} namespace */
 function clusterEmitterOf(namespace) {
   if (!variable("FLOTILLA_PUSH_URL")) throw new Error(NO_PUSH_URL);
@@ -50,6 +64,7 @@ function replacementOf(RedisEmitter) {
       this.#options = options;
       if (!hasLeftRedis()) return;
       this.#cluster = clusterEmitterOf(namespace);
+      checkKey(options);
       checkRedisOptions(options);
     }
 

@@ -83,7 +83,7 @@ class ServerEvents {
   }
 
   /**
-   * Makes `serverSideEmitWithAck` resolve in an outage, with the answers that have come.
+   * Makes `serverSideEmitWithAck` resolve in an outage, with the answers that have come and `partial`.
    * @param {any} namespace
    */
   tolerateOutages(namespace) {
@@ -93,7 +93,8 @@ class ServerEvents {
         if (!outageErrors.has(error)) throw error;
         if (!this.#hasWarned) warn("serverSideEmitWithAck() lacks the answers of workers that were out of reach");
         this.#hasWarned = true;
-        return error.responses;
+        // Not enumerable, so that the result still equals a plain array.
+        return Object.defineProperty(error.responses, "partial", { value: true });
       });
   }
 }

@@ -14,6 +14,7 @@ const { watchNestHandlers } = require("./nestjs");
 const official = require("./official");
 const { warnOfOldEmitter } = require("./old-senders");
 const { isChosenServer, readOptions, role } = require("./options");
+const { checkAdapter } = require("./own-adapter");
 const { checkParser } = require("./parsers");
 const { filteringAdapters } = require("./session-api");
 const { setImmediate } = require("./timers");
@@ -93,6 +94,7 @@ class Server extends official.Server {
       this.#worker.oldAdapter = args[0];
       for (const namespace of this._nsps.values()) namespace.adapter.keep(args[0]);
     } else {
+      checkAdapter(args[0]);
       warnOfRedisMembers(ClusterAdapter.prototype);
       warn(
         "The adapter is ignored, because the cluster does its work. Remove it. If other servers or emitters still use it, they reach no client here: set FLOTILLA_ADAPTER=keep",

@@ -29,6 +29,17 @@ def command_line(arguments: list[str]) -> list[str]:
     sys.exit(f"flotilla_socketio: {name} is no command and no module.\n\n{USAGE}")
 
 
+def needs_python_path(program: str) -> bool:
+    """Avoids the variable where it can, because a loader of `.env` files then skips the project's own value."""
+    # Python reads flotilla_worker.pth only in its folders for installed packages.
+    folders = [*site.getsitepackages(), site.getusersitepackages()]
+    if not any(os.path.exists(os.path.join(folder, "flotilla_worker.pth")) for folder in folders):
+        return True
+    # Another program, such as the system's uWSGI, can have another interpreter. `flotilla try` would report that.
+    is_own = program == sys.executable or os.path.dirname(os.path.abspath(program)) == sysconfig.get_path("scripts")
+    return not is_own and "FLOTILLA_TRY_FOLDER" not in os.environ
+
+
 def main(arguments: list[str]) -> None:
     if not arguments:
         sys.exit(USAGE)
@@ -37,9 +48,7 @@ def main(arguments: list[str]) -> None:
     command = command_line(arguments)
     # A variable also reaches the processes that a web server or a reloader starts.
     os.environ["FLOTILLA_PRELOAD"] = "1"
-    # Python reads flotilla_worker.pth only in its folders for installed packages.
-    folders = [*site.getsitepackages(), site.getusersitepackages()]
-    if not any(os.path.exists(os.path.join(folder, "flotilla_worker.pth")) for folder in folders):
+    if needs_python_path(command[0]):
         preload = os.path.join(os.path.dirname(os.path.abspath(__file__)), "preload")
         os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [preload, os.environ.get("PYTHONPATH")]))
     if os.name != "posix":

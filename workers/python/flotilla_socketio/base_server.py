@@ -12,7 +12,7 @@ from flotilla_worker import AsyncEmitter, Emitter
 from flotilla_worker.batch import Batch
 from flotilla_worker.session import Filter, checked_filter, matches
 
-from . import process, two_servers
+from . import process, two_servers, unsent_calls
 from .bridge import Bridge, Runner
 from .engine_sockets import ALWAYS_EMPTY, EngineSockets
 from .kept_manager import KeptManager, is_queue
@@ -20,7 +20,7 @@ from .launch import launch
 from .options import option_warnings
 from .proxy import client_url
 from .queues import ManagerMembers, attach
-from .replaced_manager import route_calls, show_through
+from .replaced_manager import check_manager, route_calls, show_through
 from .serializers import json_module
 from .sessions import Session
 from .settings import has_cluster, has_push, keeps_adapter, log, session_keys
@@ -67,8 +67,10 @@ class BaseServer:
         """An assigned queue counts like `client_manager`. The server keeps its own manager, which has the rooms."""
         if name == "manager" and self.bridge and (isinstance(value, ManagerMembers) or is_queue(value)):
             self._adopt_manager(value)
-        else:
-            super().__setattr__(name, value)
+            return
+        if name == "manager" and self.bridge:
+            check_manager(value)
+        super().__setattr__(name, value)
 
     def _adopt_manager(self, manager: Any, is_announced: bool = False) -> None:
         if not self.bridge or manager is self._given_manager:
@@ -79,6 +81,7 @@ class BaseServer:
         if keeps_adapter() and is_queue(manager):
             self.bridge.keep(manager)
         else:
+            check_manager(manager)
             attach(manager, self)
         if is_queue(manager) or isinstance(manager, ManagerMembers):
             show_through(self, manager)
@@ -114,6 +117,7 @@ class BaseServer:
             return None
         two_servers.check_use(self)
         if self.bridge and not self._emitter:
+            unsent_calls.watch_exit()
             self.bridge.warn_once(
                 "push", "an emit waits for the start of the server. Without one, set FLOTILLA_PUSH_URL"
             )

@@ -29,6 +29,7 @@ from .contexts import inherit, running_context
 from .dispatcher import Dispatcher, Job, close_room_frame
 from .kept_manager import NO_QUEUE, KeptManager
 from .middleware import Replay
+from .private_keys import PrivateKeys
 from .proxy import ClientPort
 from .registry import Registry
 from .serializers import check_serializer, json_module
@@ -96,6 +97,7 @@ class Bridge:
         self.reconnects = reconnects_at_handover()
         self.nodes.extras["reconnects"] = self.reconnects
         self.session_keys = session_keys()
+        self.private_keys = PrivateKeys(self.session_keys)
         self.registry = Registry(server)
         # Each connection begins with a copy.
         self.context = running_context() if server.is_asyncio_based() else Context()
@@ -230,16 +232,14 @@ class Bridge:
     def decode(self, data: Any) -> Any:
         return decode(data, json_module(self.server.packet_class))
 
-    def _filtered(self, frame: Payload, session: Filter | None) -> Payload:
+    def _filtered(self, frame: Payload, namespace: str, session: Filter | None) -> Payload:
         if session is None:
             return frame
         frame = filtered(frame, session)
         if self._dispatcher:
             self._dispatcher.share_sessions()
-        if caller := current.get():
-            private = (caller.session.keys() | (caller.flask_session or {}).keys()) - caller.shared.values.keys()
-            for key in private & session.keys() - self.session_keys:
-                self.warn_once(f"key {key}", f"a filter cannot see the key {key!r}. Add it to FLOTILLA_SESSION_KEYS")
+        if warning := self.private_keys.check(session, lambda: self.registry.participants(namespace, [None])):
+            self.warn_once(warning, warning)
         return frame
 
     def _local(self, sid: object, namespace: str) -> Socket | None:
@@ -384,7 +384,7 @@ class Bridge:
             flags = packet.flags | (EXCEPT_SOCKETS if names else 0)
             return emit_frame(namespace, target, names, packet.args, flags, ask)
 
-        frame = self._filtered(frame_except(skip), session)
+        frame = self._filtered(frame_except(skip), namespace, session)
         if not (caller and is_held):
             return self.emits.write(frame)
         wanted = dict(session or {})
@@ -463,7 +463,7 @@ class Bridge:
         """For a socket of another worker, or for those of a filter."""
         rooms = [] if sid is None and session is not None else [room_name(sid)]
         guests = [*map(guests_of, rooms)]
-        return self._filtered(encode_frame(kind, namespace, rooms, guests, last), session)
+        return self._filtered(encode_frame(kind, namespace, rooms, guests, last), namespace, session)
 
     def close_room(self, room: object, namespace: str) -> None:
         names = [room_name(room)]

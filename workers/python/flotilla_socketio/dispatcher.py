@@ -523,6 +523,7 @@ class Dispatcher:
         """Called before a filter, which must see the sessions as they are now."""
         for socket in filter(None, (*self.touched, current.get())):
             socket.share_session()
+            self._bridge.private_keys.note(socket)
 
     def save_data(self) -> None:
         with self._registry.lock:
@@ -530,6 +531,7 @@ class Dispatcher:
                 socket = self.touched.pop()
                 try:
                     socket.save_data()
+                    self._bridge.private_keys.note(socket)
                 except (*JSON_ERRORS, RuntimeError):
                     log.exception("the session of socket %s cannot be saved", socket.sid)
                     socket.report_unsaved()

@@ -34,7 +34,7 @@ def fail(error: ConfigurationError) -> NoReturn:
 
 def is_child_of_reloader() -> bool:
     """The workers of a web server can inherit such a variable."""
-    if is_supervised() or "gunicorn.arbiter" in sys.modules:
+    if is_part_of_web_server():
         return False
     return any(module in sys.modules and os.environ.get(name) == "true" for module, name in RELOADERS.items())
 
@@ -56,6 +56,10 @@ def announce(reason: str) -> None:
 def is_supervised() -> bool:
     """Such a process exits with its web server. Hypercorn's supervisor keeps the signal for itself."""
     return multiprocessing.parent_process() is not None
+
+
+def is_part_of_web_server() -> bool:
+    return is_supervised() or "gunicorn.arbiter" in sys.modules
 
 
 def check_alone(server: Any) -> None:

@@ -30,6 +30,7 @@ OWN_PREFIX = "flotilla-"
 ORIGINAL_PREFIX = f"{OWN_PREFIX}original-"
 # What web servers give as the peer of a Unix socket.
 UNIX_PEERS = ("localhost", "<local>")
+FORWARDING_HEADERS = ("x-forwarded-for", "x-forwarded-proto")
 RESPONSE_HEADERS = ("content-type", "content-encoding", "set-cookie", "cache-control", "etag", "retry-after", "vary")
 CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 # How websockets encodes a header depends on its version.
@@ -131,10 +132,10 @@ def forwarded_headers(environ: Environ, secret: str) -> Headers:
         headers["content-type"] = environ["CONTENT_TYPE"]
     headers = {name: value for name, value in headers.items() if is_passed_on(name, value)}
     address, scheme = peer_of(environ)
-    for name, entry in (("x-forwarded-for", ip_address(address)), ("x-forwarded-proto", scheme)):
-        if name in headers:
-            headers[ORIGINAL_PREFIX + name] = headers[name]
-        headers[name] = ", ".join(filter(None, [headers.get(name), entry]))
+    headers |= {ORIGINAL_PREFIX + name: headers[name] for name in FORWARDING_HEADERS if name in headers}
+    headers["x-forwarded-for"] = ", ".join(filter(None, [headers.get("x-forwarded-for"), ip_address(address)]))
+    # A scheme that has come with the request counts only if the node's `engine.trust_proxy` allows it.
+    headers.setdefault("x-forwarded-proto", scheme)
     headers["flotilla-proxy"] = secret
     headers[port_proof.HEADER] = port_proof.proof_for(environ.get("REMOTE_USER"), secret)
     return [(name, as_sent(value, environ)) for name, value in headers.items()]

@@ -9,7 +9,7 @@ from typing import Any
 import socketio  # type: ignore[import-untyped]
 from socketio.async_pubsub_manager import AsyncPubSubManager  # type: ignore[import-untyped]
 
-from flotilla_worker import AsyncEmitter, Emitter
+from flotilla_worker import AsyncEmitter, ConfigurationError, Emitter
 from flotilla_worker.batch import Batch
 
 from .replaced_manager import choose_route
@@ -21,6 +21,10 @@ CALLS = {name: name for name in ("emit", "enter_room", "leave_room", "close_room
 CALLS["can_disconnect"] = "disconnect"
 # The members of managers that exist only with a connection to the queue.
 CONNECTION_MEMBERS = ("redis", "pubsub", "connected", "thread", "producer", "consumer", "publisher_connection")
+UNREAD_QUEUE = (
+    "%s publishes to a queue that Flotilla does not read, so no client of the cluster would get this. Use "
+    "flotilla_socketio.Emitter in its place. During a migration, set FLOTILLA_ADAPTER=keep"
+)
 
 
 @functools.cache
@@ -142,7 +146,7 @@ def stand_in(original: type) -> type:
     return replacement  # type: ignore[no-any-return]
 
 
-def warn_at_publish(base: Any) -> None:
+def guard_publish(base: Any) -> None:
     """For a manager that is built on a class of python-socketio itself, or that calls `_publish` by itself."""
     initialize = base.__init__
 
@@ -151,13 +155,9 @@ def warn_at_publish(base: Any) -> None:
         initialize(manager, *args, **options)
 
         def first_publish(*message: Any, **details: Any) -> object:
-            vars(manager).pop("_publish", None)
             if has_no_readers(manager):
-                log.warning(
-                    "%s publishes to a queue that Flotilla does not read, so no client of the cluster gets this. "
-                    "Use flotilla_socketio.Emitter in its place",
-                    type(manager).__name__,
-                )
+                raise ConfigurationError(UNREAD_QUEUE % type(manager).__name__)
+            vars(manager).pop("_publish", None)
             return manager._publish(*message, **details)
 
         manager._publish = first_publish
@@ -165,6 +165,6 @@ def warn_at_publish(base: Any) -> None:
     base.__init__ = watch
 
 
-warn_at_publish(socketio.PubSubManager)
-warn_at_publish(AsyncPubSubManager)
+guard_publish(socketio.PubSubManager)
+guard_publish(AsyncPubSubManager)
 MANAGERS = {name: stand_in(getattr(socketio, name)) for name in NAMES}

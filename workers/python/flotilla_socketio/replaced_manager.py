@@ -5,9 +5,17 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from flotilla_worker import ConfigurationError
+
 from .settings import has_push
 
 CALLS = ("emit", "enter_room", "leave_room", "close_room", "disconnect")
+# Not `_handle_emit`: applications override it to skip the messages for rooms without members in their process.
+CHOOSING_METHODS = ("emit", "enter_room", "basic_enter_room", "get_participants")
+OWN_MANAGER = (
+    "The manager %s has its own %s, which cannot run, because the nodes choose the recipients. Clients would get the "
+    "packets that it holds back. Remove the method, and move that code to your emits and joins"
+)
 
 
 class ServerCalls:
@@ -41,6 +49,15 @@ class ServerCalls:
 
     def disconnect(self, sid: str | None = None, namespace: str | None = None, **options: object) -> Any:
         return self._server.disconnect(sid, namespace, **options)
+
+
+def check_manager(manager: object) -> None:
+    """Raises `ConfigurationError` if a class of the application can choose recipients."""
+    for kind in type(manager).__mro__:
+        if kind.__module__.partition(".")[0] in ("socketio", "flotilla_socketio", "flotilla_worker"):
+            return
+        if name := next((name for name in CHOOSING_METHODS if name in vars(kind)), None):
+            raise ConfigurationError(OWN_MANAGER % (kind.__name__, name))
 
 
 def choose_route(manager: Any, emitter: object, options: dict[str, Any]) -> object:

@@ -12,6 +12,7 @@ from typing import Any
 from socketio.packet import Packet  # type: ignore[import-untyped]
 
 from flotilla_worker import ConfigurationError
+from flotilla_worker.codec import DEFAULT_MODULE
 
 # The worker applies these attributes of a packet class.
 APPLIED = ("json", "dumps_default", "allow_binary_packets", "max_binary_attachment_count")
@@ -28,14 +29,18 @@ def msgpack_base(serializer: type) -> type | None:
 
 
 def json_module(packet_class: Any) -> Any:
-    """The module that turns arguments into JSON, and back. With msgpack, python-socketio does not use `json`."""
-    return packet_class.json if packet_class.uses_binary_events else msgpack_module(packet_class)
+    """The module that turns arguments into JSON, and back. It also runs with msgpack, after `dumps_default`."""
+    module = packet_class.json
+    default = None if packet_class.uses_binary_events else getattr(packet_class, "dumps_default", None)
+    if not default:
+        return module
+    if getattr(module, "__name__", "") == DEFAULT_MODULE:
+        return SimpleNamespace(dumps=functools.partial(json.dumps, default=default), loads=json.loads)
 
+    def dumps(value: object, **options: object) -> object:
+        return module.dumps(json.loads(json.dumps(value, default=default)), **options)
 
-@functools.cache
-def msgpack_module(packet_class: Any) -> object:
-    default = getattr(packet_class, "dumps_default", None)
-    return SimpleNamespace(dumps=functools.partial(json.dumps, default=default), loads=json.loads) if default else json
+    return SimpleNamespace(dumps=dumps, loads=getattr(module, "loads", json.loads))
 
 
 def check_serializer(packet_class: Any) -> None:

@@ -55,6 +55,10 @@ class StandbyEmits:
         """Whether the next frame is dropped, because too many wait for a link."""
         return self._backlog.is_full and not self._open_outbox()
 
+    @property
+    def waiting_calls(self) -> int:
+        return len(self._backlog)
+
     def _open_outbox(self) -> Outbox | None:
         if self._outbox and not self._outbox.is_closed and (not self._is_local or not self._is_single or self._has_key):
             return self._outbox

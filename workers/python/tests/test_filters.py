@@ -1,7 +1,10 @@
 """A worker applies a session filter as the nodes do."""
 
+from unittest.mock import Mock
+
 import pytest
 
+from flotilla_socketio.private_keys import PrivateKeys
 from flotilla_worker.session import matches
 
 
@@ -23,3 +26,23 @@ def test_a_whole_number_and_its_string_are_one_user(left: object, right: object,
     assert matches({"user": left}, {"user": right}) is is_match
     assert matches({"user": right}, {"user": left}) is is_match
     assert not matches({"team": left}, {"team": right})
+
+
+def socket_with(own: dict[str, object], shared: dict[str, object]) -> Mock:
+    return Mock(session=own | shared, flask_session=None, shared=Mock(values=shared))
+
+
+def test_a_filter_with_a_private_key_raises_if_it_misses_a_socket_and_else_warns() -> None:
+    keys, socket = PrivateKeys(frozenset()), socket_with({"user": 7}, {})
+    keys.note(socket)
+    with pytest.raises(ValueError, match="FLOTILLA_SESSION_KEYS"):
+        keys.check({"user": 7}, lambda: [socket])
+    assert keys.check({"user": 8}, lambda: [socket])
+
+
+def test_a_key_of_tokens_is_no_mistake_and_needs_no_search() -> None:
+    keys, sockets = PrivateKeys(frozenset()), [socket_with({"user": "guest"}, {}), socket_with({}, {"user": 7, "a": 1})]
+    for socket in sockets:
+        keys.note(socket)
+    assert keys.check({"user": 7}, lambda: sockets) is None
+    assert keys.check({"user": 7, "a": 1}, Mock(side_effect=AssertionError)) is None

@@ -6,6 +6,7 @@ from unittest.mock import Mock
 import pytest
 import socketio
 
+from flotilla_socketio import ConfigurationError, Server
 from flotilla_socketio.queues import MANAGERS, attach, warn_of_member
 from flotilla_socketio.registry import Registry
 from flotilla_socketio.replaced_manager import ServerCalls, choose_route, route_calls, show_through
@@ -114,3 +115,16 @@ def test_room_that_is_no_string_is_found_by_its_name(server, room):
     registry.remove(sockets[0])
     assert registry.participants("/", [room]) == [sockets[1]]
     assert not registry._other_keys
+
+
+@pytest.mark.parametrize("base", [socketio.Manager, MANAGERS["RedisManager"]])
+def test_server_refuses_only_a_manager_that_can_choose_recipients(monkeypatch, base):
+    monkeypatch.setenv("FLOTILLA_URL", NODE_URL)
+    monkeypatch.setattr("flotilla_socketio.base_server.launch", Mock())
+    filtering = type("Filtering", (base,), {"emit": Mock(), "__module__": "app"})
+    with pytest.raises(ConfigurationError, match="Filtering has its own emit"):
+        Server(client_manager=filtering(), async_mode="threading")
+    harmless = type("Harmless", (base,), {"_publish": Mock(), "_handle_emit": Mock(), "__module__": "app"})
+    server = Server(client_manager=harmless(), async_mode="threading")
+    with pytest.raises(ConfigurationError, match="Filtering has its own emit"):
+        server.manager = filtering()

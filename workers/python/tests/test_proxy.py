@@ -1,4 +1,4 @@
-"""A client at the application's port cannot choose the last entry of a forwarding header."""
+"""A client at the application's port cannot choose the last address in `X-Forwarded-For`."""
 
 import pytest
 
@@ -23,8 +23,10 @@ def test_the_peer_is_the_last_address(peer: str, sent: str, expected: str) -> No
     assert headers_for(REMOTE_ADDR=peer, HTTP_X_FORWARDED_FOR=sent)["x-forwarded-for"] == expected
 
 
-def test_the_own_scheme_is_the_last_one() -> None:
-    assert headers_for(HTTP_X_FORWARDED_PROTO="https")["x-forwarded-proto"] == "https, http"
+def test_the_scheme_of_a_balancer_stays_and_is_marked_as_foreign() -> None:
+    headers = headers_for(HTTP_X_FORWARDED_PROTO="https")
+    assert headers["x-forwarded-proto"] == headers["flotilla-original-x-forwarded-proto"] == "https"
+    assert headers_for()["x-forwarded-proto"] == "http"
 
 
 def test_a_client_cannot_send_the_headers_of_flotilla() -> None:

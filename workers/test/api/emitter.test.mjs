@@ -208,14 +208,13 @@ test("after its timeout, a call says whether it may have happened", async (t) =>
   await assert.rejects(emitter.emit("a"), { code: "Unreachable", happened: "unknown" });
 });
 
-test("a Redis emitter with a second key throws, because it would reach the clients of the first", async () => {
+test("the keys of the Redis emitter cause only one warning", async () => {
   const code = `const { Emitter } = require("@flotilla/socket.io/emitter");
     for (const key of ["shop", "shop", "blog"]) console.log(new Emitter({ publish() {} }, { key }).of("/a") && key);`;
   const env = { FLOTILLA_PUSH_URL: urls[0], FLOTILLA_PUSH_KEY: key };
   const job = new Process(process.execPath, ["-e", code], env, { cwd: path("") });
-  assert.equal(await within("the end of the job", job.ended), 1);
+  assert.equal(await within("the end of the job", job.ended), 0);
   assert.equal(job.output.match(/option key has no effect/g).length, 1);
-  assert.match(job.output, /Two Redis emitters have the keys "shop" and "blog"/);
 });
 
 test("bad options and arguments throw at once", () => {

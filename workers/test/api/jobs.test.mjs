@@ -114,6 +114,19 @@ test("a server that has not started", async (t) => {
     assert.match(output, /1 call .* may not have arrived/);
   });
 
+  const withoutAnswer = await listen(t, (request) => request.destroy());
+  for (const [when, code, env, expected] of [
+    ["without the port", FIVE_EMITS, { FLOTILLA_PUSH_URL: "" }, 1],
+    ["at process.exit(0)", `${FIVE_EMITS} process.exit(0);`, {}, 1],
+    ["after a failure", FIVE_EMITS, { FLOTILLA_PUSH_URL: unreachable, FLOTILLA_PUSH_TIMEOUT: "0" }, 1],
+    ["after an unknown outcome", FIVE_EMITS, { FLOTILLA_PUSH_URL: withoutAnswer, FLOTILLA_PUSH_TIMEOUT: "0" }, 1],
+    ["without a call for the cluster", `io.local.emit("report");`, { FLOTILLA_PUSH_URL: "" }, 0],
+  ]) {
+    await t.test(`exits with ${expected} ${when}`, async (t) => {
+      assert.equal((await run(t, code, env)).exit, expected);
+    });
+  }
+
   const exitAtOnce = `${FIVE_EMITS} process.exit(7);`;
   const endLater = `${FIVE_EMITS} process.exitCode = 7;`;
   for (const [when, code, env, cure] of [
@@ -125,7 +138,7 @@ test("a server that has not started", async (t) => {
     ["after a failure", endLater, { FLOTILLA_PUSH_URL: unreachable, FLOTILLA_PUSH_TIMEOUT: "0" }, /Cannot reach/],
     ["for fetchSockets()", `for (const _ of "12345") io.fetchSockets(); process.exitCode = 7;`, {}, /need a worker/],
   ]) {
-    await t.test(`warns of unsent calls, and keeps the exit code, ${when}`, async (t) => {
+    await t.test(`warns of unsent calls, and keeps a failing exit code, ${when}`, async (t) => {
       const { reports, exit, output } = await run(t, code, env);
       assert.deepEqual([reports, exit], [[], 7]);
       assert.match(output, new RegExp(`This process exits, and 5 calls .*${cure.source}`));

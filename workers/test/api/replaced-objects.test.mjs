@@ -7,11 +7,12 @@ import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { test } from "node:test";
 import { Emitter } from "@flotilla/socket.io/emitter";
-import { createAdapter, createShardedAdapter } from "@socket.io/redis-adapter";
+import { RedisAdapter, createAdapter, createShardedAdapter } from "@socket.io/redis-adapter";
 import { Emitter as RedisEmitter } from "@socket.io/redis-emitter";
 import { createAdapter as createStreamsAdapter } from "@socket.io/redis-streams-adapter";
 import Redis from "ioredis";
 import { Server as OfficialServer } from "socket.io";
+import { Adapter, SessionAwareAdapter } from "socket.io-adapter";
 import { ask, connect, next } from "../lib/clients.mjs";
 import { path, startCluster, untilWorkers } from "../lib/cluster.mjs";
 import { declared } from "../lib/declared.mjs";
@@ -168,4 +169,18 @@ test("Python's managers", async (t) => {
       if (FLOTILLA_ADAPTER) assert.equal((await evaluate(`sio.manager.redis.pubsub_numsub("shop")`))[0][1], 1);
       await Promise.all([next(client, "disconnect"), client.emit("evaluate", 'manager.disconnect(sid, "/")')]);
     });
+});
+
+test("an own adapter that can choose recipients is refused, and one that connects servers is ignored", async (t) => {
+  const { io } = await scriptedServer(t);
+  class Filter extends Adapter {
+    broadcast() {}
+  }
+  for (const own of [Filter, class extends Filter {}])
+    assert.throws(() => io.adapter(own), /adapter Filter has its own broadcast/);
+  class Bus extends Filter {
+    serverSideEmit() {}
+  }
+  for (const ignored of [Adapter, SessionAwareAdapter, RedisAdapter, class extends RedisAdapter {}, Bus])
+    io.adapter(ignored);
 });

@@ -88,6 +88,7 @@ test("serverSideEmitWithAck rejects only if a worker within reach gives no answe
   link.send(answer(a, 1), ["answered", a, false], answer(b, 2), ["answered", b, false]);
   await assert.rejects(unanswered, { responses: [1] });
   assert.deepEqual(await unreachable, [2]);
+  assert.equal((await unreachable).partial, true);
 
   const broken = [io.serverSideEmitWithAck("c"), new Promise((resolve) => io.serverSideEmit("d", resolve))];
   await link.take("server_emit");
@@ -98,7 +99,7 @@ test("serverSideEmitWithAck rejects only if a worker within reach gives no answe
   const second = await node.link();
   const [, , args, number] = await second.take("server_emit");
   second.send(answer(number, 5), ["answered", number, true]);
-  assert.deepEqual([args, await later], [["e"], [5]]);
+  assert.deepEqual([args, await later, (await later).partial], [["e"], [5], undefined]);
 });
 
 const CONNECTION = {

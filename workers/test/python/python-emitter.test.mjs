@@ -164,9 +164,13 @@ Prefixed().emit("paid", 1, room="shop")
 asyncio.run(Async("redis://queue", write_only=True).emit("async", 2, room="shop"))
 socketio.RedisManager("redis://queue").emit("not write-only", 3, room="shop")
 assert not warnings, warnings
-Foreign(write_only=True).emit("lost", 4)
-Prefixed()._publish({})
-assert [text.partition(" that Flotilla")[0] for text in warnings] == ["Foreign publishes to a queue", "Prefixed publishes to a queue"]
+for lost in lambda: Foreign(write_only=True).emit("lost", 4), lambda: Prefixed()._publish({}):
+    try:
+        lost()
+    except socketio.ConfigurationError as error:
+        assert "publishes to a queue" in str(error)
+    else:
+        raise AssertionError("the call has not failed")
 Prefixed().close_room("shop")
 socketio.Emitter().emit("end")`;
     const events = [

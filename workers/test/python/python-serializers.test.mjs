@@ -49,15 +49,21 @@ describe("a Python server", { concurrency: 2 }, () => {
     }
   });
 
-  test("runs dumps_default with msgpack, and not its json module", async (t) => {
-    const node = await scriptedNode(t);
-    const options = `serializer=MsgPackPacket.configure(dumps_default=str), ${HIDING}`;
-    launch(t, command(options), { FLOTILLA_URL: node.workersUrl });
-    const link = await node.link({}, connectFrame(1));
-    await link.take("accept");
-    link.send(["event", 1, ["day"], 0, 1]);
-    assert.deepEqual((await link.take("ack"))[2], ["2020-01-02", { name: "ann", hash: "secret" }]);
-  });
+  const WITH_DEFAULT = "serializer=MsgPackPacket.configure(dumps_default=str)";
+  for (const [options, event, expected] of [
+    [WITH_DEFAULT, "day", ["2020-01-02", { name: "ann", hash: "secret" }]],
+    [`${WITH_DEFAULT}, ${HIDING}`, "day", ["2020-01-02", { name: "ann" }]],
+    [`serializer="msgpack", ${HIDING}`, "getUser", [{ name: "ann" }]],
+  ]) {
+    test(`converts arguments with ${options}`, async (t) => {
+      const node = await scriptedNode(t);
+      launch(t, command(options), { FLOTILLA_URL: node.workersUrl });
+      const link = await node.link({}, connectFrame(1));
+      await link.take("accept");
+      link.send(["event", 1, [event], 0, 1]);
+      assert.deepEqual((await link.take("ack"))[2], expected);
+    });
+  }
 
   for (const [options, message] of [
     ["serializer=Hiding", /serializer Hiding has its own __init__.*option json/],

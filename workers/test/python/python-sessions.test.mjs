@@ -64,6 +64,13 @@ for (const app of ["counter.py", "aiohttp", "threads"]) {
       assert.deepEqual(counts, [0, 0, 0]);
     });
 
+    if (app !== "counter.py")
+      await t.test("a filter with a key that FLOTILLA_SESSION_KEYS lacks raises, also in another handler", async () => {
+        await ask(bob, "log in", { desk: 3 });
+        assert.match(await call(ann, "emit", ["selected"], { session: { desk: 3 } }), /ValueError.*SESSION_KEYS/);
+        await ask(bob, "log out", "desk");
+      });
+
     await t.test("the worker and the HTTP API see each other's writes", async () => {
       await push("set_session", { to: { rooms: [ann.id] }, set: { level: 5, plan: "gold" } });
       await until("the new session", async () => (await ask(ann, "session")).plan === "gold");

@@ -191,14 +191,14 @@ describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
     });
   }
 
-  for (const [command, advice] of [
-    [python(`sio.start(); sio.emit("news")`), /FLOTILLA_PUSH_URL/],
-    [node(`io.start().then(() => io.emit("news"))`), /socket.io\/emitter/],
+  for (const [command, advice, exit] of [
+    [python(`sio.start(); sio.emit("news")`), /FLOTILLA_PUSH_URL/, 120],
+    [node(`io.start().then(() => io.emit("news"))`), /socket.io\/emitter/, 1],
   ]) {
     test(`${command[0]} never starts with the role job, and refuses an unknown role`, async (t) => {
       const FLOTILLA_URL = (await scriptedNode(t)).workersUrl;
       const [job, unknown] = ["job", "web"].map((role) => launch(t, command, { FLOTILLA_URL, FLOTILLA_ROLE: role }));
-      assert.deepEqual(await within("the ends", Promise.all([job.ended, unknown.ended])), [0, 1]);
+      assert.deepEqual(await within("the ends", Promise.all([job.ended, unknown.ended])), [exit, 1]);
       assert.match(job.output, advice);
       assert.doesNotMatch(job.output, /becomes a worker/);
       assert.match(unknown.output, /FLOTILLA_ROLE is .web.. Set it to worker or job/);

@@ -1,11 +1,12 @@
 // What applications bring along: tracing, DEBUG, bundlers, @socket.io/sticky, an old emitter, and a hidden TypeError.
 
 import assert from "node:assert/strict";
-import { join } from "node:path";
+import { mkdirSync, writeFileSync } from "node:fs";
+import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { build } from "esbuild";
 import { ask, connect, next } from "../lib/clients.mjs";
-import { path, startCluster, until, untilWorkers, within } from "../lib/cluster.mjs";
+import { Cluster, path, startCluster, until, untilWorkers, within } from "../lib/cluster.mjs";
 import { launch } from "../lib/launch.mjs";
 import { scriptedNode } from "../lib/scripted.mjs";
 import { pair, serve } from "../lib/servers.mjs";
@@ -126,6 +127,33 @@ test("the Redis emitter stays on Redis without a cluster and during a migration,
     assert.equal(await runRedisJob(t, env), "published\n".repeat(20));
   assert.match(await runRedisJob(t, { FLOTILLA_URL }), /^Error: .*redis-emitter.*Set FLOTILLA_PUSH_URL/m);
 });
+
+test("under register, a Redis emitter with a second key throws, because it would reach the same clients", async (t) => {
+  const code = `const { Emitter } = require("@socket.io/redis-emitter");
+    for (const key of ["shop", "shop", "blog"]) new Emitter({}, { key }).of("/a");`;
+  const job = launch(t, ["node", "--require", REGISTER, "--eval", code], { FLOTILLA_PUSH_URL: "http://127.0.0.1:1" });
+  assert.match(await outputOf(job), /Two Redis emitters have the keys "shop" and "blog"/);
+});
+
+for (const [file, source, creation] of [
+  ["@socket.io/mongo-emitter/dist/index.js", "exports.Emitter = class {}", "new loaded.Emitter()"],
+  ["socket.io-emitter/index.js", "module.exports = function () {}", "loaded()"],
+]) {
+  test(`under register, ${file} loads, but creates no emitter whose emits would be lost`, async (t) => {
+    const cluster = new Cluster();
+    t.after(() => cluster.stop());
+    const main = join(cluster.directory, "node_modules", file);
+    mkdirSync(dirname(main), { recursive: true });
+    writeFileSync(main, source);
+    const code = `const loaded = require(${JSON.stringify(main)}); console.log("loaded"); ${creation}`;
+    const run = (env) => outputOf(launch(t, ["node", "--require", REGISTER, "--eval", code], env));
+    const { workersUrl: FLOTILLA_URL } = await scriptedNode(t);
+    for (const env of [{}, { FLOTILLA_URL, FLOTILLA_ADAPTER: "keep" }]) assert.equal(await run(env), "loaded\n");
+    const output = await run({ FLOTILLA_URL });
+    assert.match(output, /^loaded$/m);
+    assert.match(output, /^Error: The emits of .*-emitter reach no client/m);
+  });
+}
 
 test("with the changed import, a worker that loads the Redis emitter gets a warning", async (t) => {
   const { workersUrl: FLOTILLA_URL } = await scriptedNode(t);

@@ -1,8 +1,8 @@
 """Calls `install()` when the process has imported python-socketio. An earlier call would come before monkey patching.
 
-Each process below `python -m flotilla_socketio` imports this module through `flotilla_worker.pth`. If the package is
-only on `PYTHONPATH`, this folder is there too, and Python usually imports its `sitecustomize`. If a tracer's file of
-that name hides it, the first import of Socket.IO finds a stand-in here.
+Each process below `python -m flotilla_socketio` imports this module through `flotilla_worker.pth`. If the command may
+not read that file, this folder is on `PYTHONPATH`, and Python usually imports its `sitecustomize`. If a tracer's file
+of that name hides it, the first import of Socket.IO finds a stand-in here.
 """
 
 import functools
