@@ -134,10 +134,11 @@ export const ALWAYS = {
     }
   },
 
-  /** Push gives no final error. The application's pages work as long as its processes do. */
+  /** Push gives no final error. The application's pages work as long as its processes do, but get 503 without a link or a quorum. */
   *refused(story) {
     for (const call of story.calls.filter(({ tab, result }) => !tab && result?.error)) {
-      const isExcused = call.name === "page" && hasTrouble(story, "worker", call.at, call.answered);
+      const parts = /^503\b/.test(call.result.error) ? ["worker", "node"] : ["worker"];
+      const isExcused = call.name === "page" && parts.some((part) => hasTrouble(story, part, call.at, call.answered));
       if (!isExcused) yield [call.port ?? "push", `has answered ${describe(call)} with ${JSON.stringify(call.result.error)}`, { call }];
     }
   },

@@ -155,7 +155,8 @@ const CASES = {
   unanswered: { "a seamless handover loses an event": (bad) => [trouble(bad ? "worker" : "node"), say(1), calm] },
   refused: {
     "push gives a final error": (bad) => emit(1, "staff", bad ? { error: "BadTarget" } : {}),
-    "a page fails with the nodes": (bad) => [trouble(bad ? "node" : "worker"), call("page", { port: "w1" }, { error: "503" })],
+    "a page fails with the nodes": (bad) => [trouble(bad ? "node" : "worker"), call("page", { port: "w1" }, { error: "502" })],
+    "a page gets 503 while nodes and workers are healthy": (bad) => [trouble(bad ? "clients" : "node"), call("page", { port: "w1" }, { error: "503 " })],
   },
   webhook: {
     "a member joins twice": (bad) => members("webhook", [], { errors: bad ? ["joined twice"] : [] }),
@@ -233,6 +234,14 @@ for (const [rule, find] of Object.entries(RULES)) {
     });
   }
 }
+
+test("ticks may change their order only with the last release, after an unplanned loss of a link", () => {
+  const count = (cause, numbers, setup) => check({ ticked: RULES.ticked }, read(eventsOf([stop("node", cause), ticks(numbers)])), setup).length;
+  for (const released of [{ releasedNodes: true }, { releasedWorkers: true }]) {
+    assert.deepEqual([count("SIGSTOP", [2, 1], released), count("SIGTERM", [2, 1], released), count("SIGSTOP", [1, 1], released)], [0, 1, 1]);
+  }
+  assert.equal(count("SIGSTOP", [2, 1], SETUP), 1);
+});
 
 test("an offline tab is excused only while its upgrade is stuck", () => {
   for (const states of [[], [true], [true, false]]) {
