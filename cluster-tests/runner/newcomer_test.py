@@ -185,7 +185,7 @@ class Tiers(Machine):
         left_out = ["fuzz-test", "slow-unit-test"]
         rotating = [name for group in groups for name in group]
         self.assertCountEqual([*always - REPLACED, *rotating, *left_out], self.suites_of("test-all"))
-        own = ["long-readme", "release-seeds", "release-faults"]
+        own = ["long-readme", "release-seeds", "upgrade-steps-test", "release-faults"]
         self.assertCountEqual([*rotating, *own], [*self.suites_of("test-release"), "runner-test"])
 
     def test_release_check_builds_first_begins_with_new_seeds_and_resumes(self) -> None:

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { isDeepStrictEqual } from "node:util";
+import { NEWEST_RELEASE } from "../../../workers/test/lib/releases.mjs";
 import { path } from "./computer.mjs";
 
 export const page = (name) => readFileSync(path(`../../../docs/${name}.md`), "utf8");
@@ -47,6 +48,14 @@ export async function runFailing({ paste }, command) {
   return output;
 }
 
+/** Puts the last release's program into the folder's .deb, and sets timers that suit a test. */
+export const packRelease = ({ paste }, program) =>
+  paste(`dpkg-deb --raw-extract flotilla/*.deb released; rm flotilla/*.deb
+    strip -o released/usr/bin/flotilla ${program}
+    sed -i 's/^Version: .*/Version: ${NEWEST_RELEASE}/' released/DEBIAN/control
+    dpkg-deb -Znone --build released flotilla
+    echo '${CALM}\nFLOTILLA_ENGINE__PING_INTERVAL=3s\nFLOTILLA_DRAIN_DELAY=3s' >> flotilla/secrets.env`);
+
 /** The machines reach no registry, so they get the computer's cache. */
 export const npmInstall = ({ paste }, packages) =>
   paste(`npm install ${packages}
@@ -66,8 +75,8 @@ export function pipDownload({ paste, write }, packages) {
 }
 
 /** Starts numbered-clients.mjs. `survive` is a subtest in which clients must reconnect, and miss nothing. */
-export async function watchClients(t, { paste, eventually }, pauseMs = 200) {
-  await paste(`node ${path("numbered-clients.mjs")} ${pauseMs} >&2 &`);
+export async function watchClients(t, { paste, eventually }, pauseMs = 200, options = {}) {
+  await paste(`node ${path("numbered-clients.mjs")} ${pauseMs} '${JSON.stringify(options)}' >&2 &`);
   const report = async () => JSON.parse((await eventually("curl -s 127.0.0.1:9000", /^\{.*/))[0]);
   const survive = (name, operation) =>
     t.test(`clients have no gap through ${name}`, async () => {

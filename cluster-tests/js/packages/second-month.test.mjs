@@ -6,12 +6,12 @@ import { test } from "node:test";
 import { NEWEST_RELEASE, releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { obstacle, openShell } from "./computer.mjs";
 import {
-  CALM,
   INIT_ON_ALL,
   assertRefused,
   blocks,
   npmInstall,
   onAll,
+  packRelease,
   runFailing,
   runLoop,
   status,
@@ -39,12 +39,8 @@ async function installRelease(shell, program, init = INIT_ON_ALL) {
   await npmInstall(shell, "socket.io@4.8 ./flotilla-socket.io-*.tgz");
   // The machines' caches must lack these.
   await paste("npm install --save-optional ./flotilla-node-*.tgz");
-  await paste(`${init.replace("flotilla", program)}${ADD_APP}
-    dpkg-deb --raw-extract flotilla/*.deb released; rm flotilla/*.deb
-    strip -o released/usr/bin/flotilla ${program}
-    sed -i 's/^Version: .*/Version: ${NEWEST_RELEASE}/' released/DEBIAN/control
-    dpkg-deb -Znone --build released flotilla
-    echo '${CALM}\nFLOTILLA_ENGINE__PING_INTERVAL=3s\nFLOTILLA_DRAIN_DELAY=3s' >> flotilla/secrets.env`);
+  await paste(init.replace("flotilla", program) + ADD_APP);
+  await packRelease(shell, program);
   await runLoop(shell, SCP_LOOP, ["is set up", "is set up", "is ready"]);
 }
 
