@@ -42,6 +42,8 @@ class Kubelet:
         self.starts = 0
         # The program of a node's image, unless that is today's.
         self.programs = {}
+        # Adds to APPLICATIONS, for images with a tag.
+        self.applications = {}
 
     def secrets(self):
         items = self.plane.call("GET", f"{self.path}/secrets?fieldSelector=type=Opaque").json()["items"]
@@ -99,7 +101,10 @@ class Kubelet:
             return re.sub(r"^(\[::\]|0\.0\.0\.0):", f"{address}:", value).replace("/var/lib/flotilla", str(self.directory / name))
 
         image = container["image"]
-        command = [self.programs.get(image, FLOTILLA)] if is_node else [shutil.which("node"), *APPLICATIONS[image.partition(":")[0]]]
+        if is_node:
+            command = [self.programs.get(image, FLOTILLA)]
+        else:
+            command = [shutil.which("node"), *(self.applications.get(image) or APPLICATIONS[image.partition(":")[0]])]
         if not is_node and "ports" in container:
             environment |= {"HOST": address, "PORT": str(container["ports"][0]["containerPort"])}
         environment = {variable: self.in_volumes(pod, on_loopback(value)) for variable, value in environment.items()}

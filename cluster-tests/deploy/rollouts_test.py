@@ -1,9 +1,12 @@
 """Helm installs and upgrades the chart at a real API server, whose controllers roll real nodes out."""
 
+import json
 import queue
 import re
+import subprocess
 import tempfile
 import unittest
+from pathlib import Path
 
 import requests
 import socketio
@@ -12,10 +15,11 @@ from chart_test import EVERYTHING
 from control_plane import ControlPlane
 from deployment import CHART, HelmError, check_settings, helm, new_secret, parent_chart, pod_environment, printed_values
 from deployment import LAST_RELEASE, created_secret, documents, released_chart, rendered, until
+from deployment import ROOT, blocks, recovery_values, reserve_port
 from kubelet import Kubelet
 
 # isort: split
-from history import lacks_program, program_of
+from history import lacks_program, lacks_sources, program_of, unpack
 
 # No balancer needs time here, and no node may be declared dead when the machine stalls.
 QUICK = ["--set=settings.drain_delay=0s", r"--set=settings.cluster\.lease=20s", r"--set=settings.raft\.durability=os"]
@@ -58,9 +62,9 @@ class Rollouts(unittest.TestCase):
         except AssertionError as error:
             self.fail(f"{error}\n{self.kubelet.logs()}")
 
-    def is_rolled_out(self):
+    def is_rolled_out(self, path=None):
         self.kubelet.step()
-        found = plane.call("GET", self.stateful_set).json()
+        found = plane.call("GET", path or self.stateful_set).json()
         counts = {found["status"].get(name) for name in ("replicas", "readyReplicas", "updatedReplicas")}
         return found["status"].get("observedGeneration") == found["metadata"]["generation"] and counts == {found["spec"]["replicas"]}
 
@@ -115,6 +119,33 @@ class Rollouts(unittest.TestCase):
 
     def roll_back(self):
         helm("rollback", "flotilla", f"--kubeconfig={plane.kubeconfig}", f"--namespace={self.namespace}")
+
+    def use_chat_of_the_guide(self):
+        """The tag of the image `guide` is the version of its worker package."""
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        if reason := lacks_sources(LAST_RELEASE):
+            self.skipTest(reason)
+        unpack(LAST_RELEASE, folder, "workers/node")
+        (folder / "node_modules").symlink_to(ROOT / "workers/node_modules")
+        (folder / "app.js").write_text(blocks("docs/node.md", "js")[0])
+        for version, root in ((LAST_RELEASE, folder), (VERSION, ROOT)):
+            self.kubelet.applications[f"guide:{version}"] = ["--require", root / "workers/node/register.js", folder / "app.js"]
+
+    def watch_clients(self):
+        """Starts numbered-clients.mjs. The returned function waits until they get further emits, and expects no gap."""
+        port = reserve_port(self.enterContext)
+        options = {"port": port, "pushKey": self.kubelet.secrets()["flotilla-keys"]["push-key"]}
+        options |= {"urls": [self.url(3001, node) for node in range(3)], "pushUrls": [self.url(7001, node) for node in range(3)]}
+        command = ["node", ROOT / "cluster-tests/js/packages/numbered-clients.mjs", "200", json.dumps(options)]
+        self.addCleanup(self.enterContext(subprocess.Popen(command)).kill)
+
+        def report():
+            try:
+                return requests.get(f"http://127.0.0.1:{port}", timeout=120).json()
+            except requests.ConnectionError:
+                return None
+
+        return lambda: self.assertEqual(until("the clients", report)["gaps"], [], self.kubelet.logs())
 
     def test_secret_of_the_webhook_is_generated_once(self):
         values = {"settings": {"presence": {"rooms": ["user:*"], "notify": "webhook"}, "webhook": {"url": "http://shop"}}}
@@ -305,6 +336,57 @@ class Rollouts(unittest.TestCase):
         self.roll_back()
         self.wait_for_version(LAST_RELEASE)
         self.assertEqual([self.variable("COMPATIBILITY"), self.kubelet.secrets()], ["0.1.9", secrets])
+
+    def test_upgrade_steps_without_compatibility_lose_no_emit(self):
+        deployment = f"/apis/apps/v1/namespaces/{self.namespace}/deployments/flotilla-workers"
+
+        def status():
+            return requests.get(f"{self.url(4001)}/status", timeout=60).json()
+
+        def wait_for(nodes, workers):
+            def has_workers():
+                is_complete = self.is_rolled_out(deployment) and len(self.kubelet.running) == 5
+                return is_complete and [each["version"].split()[-1] for each in status()["workers"]] == [workers] * 2
+
+            self.wait_for_version(nodes)
+            until(f"two workers of {workers}", has_workers)
+
+        def has_reached_second_node():
+            self.kubelet.step()
+            second = self.kubelet.running.get("flotilla-1")
+            return second and second.process.args[0] != program_of(LAST_RELEASE)
+
+        self.use_chat_of_the_guide()
+        workers = {"enabled": True, "image": {"repository": "guide", "tag": LAST_RELEASE}, "extraEnv": [{"name": "PORT", "value": "0"}]}
+        values = recovery_values() | {"workers": workers, "push": {"enabled": True}}
+        self.install_last_release(values)
+        wait_for(LAST_RELEASE, LAST_RELEASE)
+        assert_no_gap = self.watch_clients()
+        assert_no_gap()
+
+        values["settings"]["compatibility"] = "0.1.9"
+        self.upgrade(values, chart=self.released_chart())
+        wait_for(LAST_RELEASE, LAST_RELEASE)
+        assert_no_gap()
+
+        # The rollout begins with the highest number.
+        last = self.kubelet.running["flotilla-0"]
+        self.upgrade(values, KEEP_ROLLBACK)
+        until("the second new node", has_reached_second_node)
+        self.roll_back()
+        wait_for(LAST_RELEASE, LAST_RELEASE)
+        self.assertIs(self.kubelet.running["flotilla-0"], last)
+        assert_no_gap()
+
+        self.upgrade(values, KEEP_ROLLBACK)
+        wait_for(VERSION, LAST_RELEASE)
+        self.assertEqual(status()["feature_level"], 10)
+        assert_no_gap()
+
+        self.upgrade(values, f"--set=workers.image.tag={VERSION}")
+        wait_for(VERSION, VERSION)
+        until("a higher feature level", lambda: status()["feature_level"] > 10)
+        assert_no_gap()
 
     def test_upgrade_with_an_older_compatibility_changes_nothing(self):
         self.upgrade({"settings": {"compatibility": "0.1.8"}}, chart=self.released_chart())
