@@ -451,7 +451,7 @@ programs: tools web ## Builds the programs that the suites of make test-all run.
 	@$(BUILD_PROGRAMS)
 
 # The packages of `make part-test`.
-NODE_ALONE := --package flotilla --package flotilla-macros --features flotilla/planted-bugs
+NODE_ALONE := --package flotilla --package flotilla-macros
 
 released-binaries: ## Builds the program of the last release for the tests.
 	@cluster-tests/released/binary.sh --or-skip $(LAST_RELEASE)

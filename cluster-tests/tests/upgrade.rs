@@ -10,7 +10,7 @@ use cluster_tests::client::Client;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::released::{self, newest};
 use cluster_tests::{traffic, wait};
-use flotilla::state::FeatureLevel;
+use flotilla::internals::state::FeatureLevel;
 use serde_json::{Value, json};
 use tokio::task::LocalSet;
 
@@ -91,7 +91,15 @@ async fn last_release_is_upgraded_and_rolled_back_under_load_and_loses_nothing()
 async fn story_with_rollback() {
     let Some(released) = newest().binary() else { return };
     let mut upgrade = Upgrade::start(3, &released).await;
-    // A higher level would rule out the rollback.
+    // While one node has the old version, the level stays without any setting.
+    for id in ["n1", "n2"] {
+        upgrade.replace(id, None).await;
+    }
+    expect_level(&upgrade.0.cluster, newest().level()).await;
+    for id in ["n2", "n1"] {
+        upgrade.replace(id, Some(released.clone())).await;
+    }
+    // A higher level would rule out the rollback of the last node.
     upgrade.0.cluster.set_setting(&["cluster", "max_feature_level"], newest().level());
     upgrade.0.work().await;
     for id in ["n1", "n2", "n3"] {

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 /// The page at `/`.
 const PAGE: &str = concat!(
-    include_str!("../src/apps/services/relay/head.html"),
+    include_str!("../src/node/demo/relay/head.html"),
     include_str!("page.html"),
     include_str!("api.html"),
 );

@@ -24,7 +24,7 @@ type Failure = Box<dyn StdError + Send + Sync>;
 
 /// The page at `/`.
 const PAGE: &str = concat!(
-    include_str!("../src/apps/services/relay/head.html"),
+    include_str!("../src/node/demo/relay/head.html"),
     include_str!("page.html"),
     include_str!("controllers.html"),
 );

@@ -23,7 +23,7 @@ type Failure = Box<dyn Error + Send + Sync>;
 
 /// The page at `/`.
 const PAGE: &str = concat!(
-    include_str!("../src/apps/services/relay/head.html"),
+    include_str!("../src/node/demo/relay/head.html"),
     include_str!("page.html"),
     include_str!("routes.html"),
 );

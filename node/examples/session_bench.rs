@@ -16,11 +16,11 @@ mod measure;
 use std::hint::black_box;
 use std::sync::Arc;
 
-use flotilla::adapter::{Local, Outbox, OutboxLimits, Plane, Recipient};
-use flotilla::state::{
-    Change, Pid, Rooms, SessionFilter, SessionId, SessionKeys, SessionValue, SocketId, SocketUp,
-    State, Target, next_revision,
+use flotilla::internals::adapter::{Local, Outbox, OutboxLimits, Plane, Recipient};
+use flotilla::internals::state::{
+    Change, Pid, SessionFilter, SessionKeys, SessionValue, SocketUp, State, Target, next_revision,
 };
+use flotilla::server::{Rooms, SessionId, SocketId};
 use serde_json::json;
 
 use measure::{Bench, resident_bytes, time};

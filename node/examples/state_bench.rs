@@ -18,10 +18,9 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use bytestring::ByteString;
+use flotilla::internals::state::{Change, FeatureLevel, Packet, Pid, SocketUp, State, Target};
+use flotilla::server::{Rooms, SessionId, SocketId};
 use flotilla::socketio::Payload;
-use flotilla::state::{
-    Change, FeatureLevel, Packet, Pid, Rooms, SessionId, SocketId, SocketUp, State, Target,
-};
 
 use measure::{Bench, resident_bytes, time};
 

@@ -6,11 +6,7 @@ case " $* " in
 *" proc-macro "* | *" build_script_build "*) exec "$@" ;;
 esac
 
-# All other builds of the workspace have the feature `planted-bugs`. This one shows that the node compiles without it.
-command=()
-for argument in "$@"; do
-  if [ "$argument" = 'feature="planted-bugs"' ]; then unset 'command[-1]'; else command+=("$argument"); fi
-done
+command=("$@")
 
 # The targets reach only a small part of the node. With this hint, no code is generated for the rest.
 if [[ $* == *"--crate-name flotilla "* && $(RUSTC_BOOTSTRAP=1 "$1" -Z help) == *hint-mostly-unused* ]]; then

@@ -22,49 +22,35 @@
 //! | run it | [`main`], or [`Program`] for flags, a runtime or an HTTP server of your own |
 //! | start and stop nodes yourself | [`node::Node`] |
 //! | change settings | [`config::FullConfig`] |
-//!
-//! Paths that this documentation does not show are internals. `docs/ARCHITECTURE.md` explains
-//! them.
+
+// Without the feature for tests, nothing outside the crate reaches what `internals` exports.
+#![cfg_attr(
+    not(feature = "planted-bugs"),
+    allow(unreachable_pub, unnameable_types, unused_imports)
+)]
 
 pub mod config;
+#[cfg(feature = "planted-bugs")]
+pub mod internals;
 pub mod node;
-pub mod prelude;
 pub mod server;
 
-pub use node::{application, telemetry, testing};
-pub use protocol::socketio;
-pub use server::extractors;
-pub use util::{limits, net, scheduling};
-
-/// The dialects in which applications can be written, and the built-in applications.
-pub mod apps {
-    pub use crate::dialects::{api, controllers, routes};
-    pub use crate::node::demo::{conformance, relay};
-    pub use crate::operations::admin_ui;
-    pub use crate::{gateway, push};
-}
-
-// Internals, for the tests, the fuzzers, the benchmarks and the simulation. They can change.
-#[doc(hidden)]
-pub mod adapter;
-#[doc(hidden)]
-pub mod gateway;
-#[doc(hidden)]
-pub mod push;
-#[doc(hidden)]
-pub mod raft;
-#[doc(hidden)]
-pub mod state;
-#[doc(hidden)]
-pub mod transport;
-#[doc(hidden)]
-pub use {adapter::backbone, protocol::engineio, util::metrics, util::random};
-
+mod adapter;
 mod dialects;
+mod gateway;
 mod operations;
 mod program;
 mod protocol;
+mod public_paths;
+mod push;
+mod raft;
+mod state;
+mod transport;
 mod util;
+
+pub use protocol::socketio;
+pub use public_paths::{application, apps, extractors, prelude, telemetry, testing};
+pub use util::{limits, net, scheduling};
 
 // In `server` or `prelude`, these common names would clash with the glob imports of programs.
 pub use server::error::Error;

@@ -198,7 +198,7 @@ test("the ports for operators, backends and workers have the same guards", async
   });
 
   await t.test("a new connection displaces a silent one", async (t) => {
-    const limited = await cluster.addNode({ "push.address": "127.0.0.1:0", "push.max_connections": 1, "gateway.keys": "[]", "log.filter": "flotilla::admin=debug" });
+    const limited = await cluster.addNode({ "push.address": "127.0.0.1:0", "push.max_connections": 1, "gateway.keys": "[]", "log.filter": "flotilla::node::admin=debug" });
     for (const [at, port] of ["admin", "push", "gateway"].entries()) {
       const [address, [, text, status]] = [limited.addresses[port], ports[at]];
       const silent = [];

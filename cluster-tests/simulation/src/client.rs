@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use flotilla::adapter::{Adapter, Encoded, Outbox, OutboxLimits, OutboxPolicy, Phase, Recipient};
-use flotilla::random::{self, Sequence};
-use flotilla::state::{SessionId, SocketId};
+use flotilla::config::OutboxPolicy;
+use flotilla::internals::adapter::{Adapter, Encoded, Outbox, OutboxLimits, Phase, Recipient};
+use flotilla::internals::random::{self, Sequence};
+use flotilla::server::{SessionId, SocketId};
 
 use super::frames::{self, Connect, Packet};
 use super::history::{ClientId, Event, History, Label, now_ms};

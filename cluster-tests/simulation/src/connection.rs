@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
 
-use flotilla::adapter::Outbox;
-use flotilla::engineio::{CloseReason, Message};
-use flotilla::random;
+use flotilla::internals::adapter::Outbox;
+use flotilla::internals::engineio::{CloseReason, Message};
+use flotilla::internals::random;
+use flotilla::internals::transport::{Accept as _, ConnectionHandler};
 use flotilla::server::{Handshake, Io};
-use flotilla::transport::{Accept as _, ConnectionHandler};
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use clap::ValueEnum;
-use flotilla::random::Sequence;
+use flotilla::internals::random::Sequence;
 use serde::{Deserialize, Serialize};
 use turmoil::Sim;
 

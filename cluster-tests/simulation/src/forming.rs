@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use flotilla::raft::{MemoryDisk, PlantedBug, Status};
-use flotilla::random::{self, Sequence};
+use flotilla::internals::raft::{MemoryDisk, PlantedBug, Status};
+use flotilla::internals::random::{self, Sequence};
 use serde::{Deserialize, Serialize};
 use tokio_util::task::TaskTracker;
 use turmoil::Sim;

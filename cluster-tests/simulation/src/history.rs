@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use flotilla::raft::ChangeResult;
-use flotilla::state::Outcome;
+use flotilla::internals::raft::ChangeResult;
+use flotilla::internals::state::Outcome;
 
 use super::faults::Fault;
 

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use clap::ValueEnum;
-use flotilla::apps::gateway::simulated::lag_warnings;
-use flotilla::raft::MemoryDisk;
-use flotilla::random;
+use flotilla::internals::gateway::lag_warnings;
+use flotilla::internals::raft::MemoryDisk;
+use flotilla::internals::random;
+use flotilla::internals::transport::Accept as _;
 use flotilla::server::Io;
-use flotilla::transport::Accept as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::TaskTracker;
@@ -111,7 +111,7 @@ impl Trial {
         if machine.number == SLOW {
             sleep(START / 2).await;
         }
-        let io = flotilla::node::parts::new_server(
+        let io = flotilla::internals::parts::new_server(
             &machine.start(&TaskTracker::new()).await?,
             &machine.config,
         );

@@ -28,8 +28,8 @@ mod uplinks;
 
 pub use checks::Violation;
 pub use faults::{Fault, FaultKind};
-pub use flotilla::apps::gateway::simulated::GatewayBug;
-pub use flotilla::raft::{ParcelBug, PlantedBug};
+pub use flotilla::internals::gateway::GatewayBug;
+pub use flotilla::internals::raft::{ParcelBug, PlantedBug};
 pub use forming::{Formed, Forming};
 pub use gateway::{EXCUSED_END, Served, UserFault, serve_clients, serve_subscribers, serve_users};
 pub use history::{Aim, Alteration, Answer, At, ClientId, Event, History, Label};

@@ -4,12 +4,10 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
-use flotilla::adapter::DeliveryMode;
-use flotilla::backbone::Backbone;
-use flotilla::config::FullConfig;
-use flotilla::net::{BoxedIo, Dialer, Incoming};
-use flotilla::node::parts;
-use flotilla::raft::{MemoryDisk, Options, ParcelSettings, Raft, Status, Threads};
+use flotilla::config::{DeliveryMode, FullConfig};
+use flotilla::internals::net::{BoxedIo, Dialer, Incoming};
+use flotilla::internals::raft::{MemoryDisk, Options, ParcelSettings, Raft, Status, Threads};
+use flotilla::internals::{Backbone, parts};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use turmoil::net::{TcpListener, TcpStream};

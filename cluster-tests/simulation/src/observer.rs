@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use flotilla::raft::{Raft, Status};
-use flotilla::state::{Owner, SocketId, SocketView, State};
+use flotilla::internals::raft::{Raft, Status};
+use flotilla::internals::state::{Owner, SocketView, State};
+use flotilla::server::SocketId;
 
 use super::checks::Violation;
 use super::faults::Network;

@@ -6,8 +6,8 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use flotilla::raft::{MemoryDisk, Status};
-use flotilla::random::{self, Sequence};
+use flotilla::internals::raft::{MemoryDisk, Status};
+use flotilla::internals::random::{self, Sequence};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio_util::task::TaskTracker;

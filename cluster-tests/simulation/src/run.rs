@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use clap::ValueEnum;
-use flotilla::raft::{MemoryDisk, ParcelBug, ParcelSettings, PlantedBug};
-use flotilla::random::{self, Sequence};
+use flotilla::internals::raft::{MemoryDisk, ParcelBug, ParcelSettings, PlantedBug};
+use flotilla::internals::random::{self, Sequence};
 use serde::{Deserialize, Serialize};
 use turmoil::Sim;
 

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use flotilla::adapter::Question;
-use flotilla::raft::{MemoryDisk, Raft, Status};
-use flotilla::random::{self, Sequence};
-use flotilla::state::{Change, SessionId};
+use flotilla::internals::adapter::Question;
+use flotilla::internals::raft::{MemoryDisk, Raft, Status};
+use flotilla::internals::random::{self, Sequence};
+use flotilla::internals::state::Change;
+use flotilla::server::SessionId;
 use tokio_util::task::TaskTracker;
 use turmoil::Sim;
 

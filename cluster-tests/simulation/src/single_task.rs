@@ -4,7 +4,7 @@ use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use flotilla::raft::Raft;
+use flotilla::internals::raft::Raft;
 
 use super::checks::Violation;
 

@@ -6,11 +6,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytestring::ByteString;
-use flotilla::adapter::EmitFlags;
-use flotilla::raft::{Raft, Receipt};
-use flotilla::random::{self, Sequence};
+use flotilla::internals::adapter::EmitFlags;
+use flotilla::internals::raft::{Raft, Receipt};
+use flotilla::internals::random::{self, Sequence};
+use flotilla::internals::state::{Change, Outcome, SessionFilter, Target};
+use flotilla::server::{Rooms, SocketId};
 use flotilla::socketio::Payload;
-use flotilla::state::{Change, Outcome, Rooms, SessionFilter, SocketId, Target};
 use serde_json::json;
 use tokio_util::task::TaskTracker;
 

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use flotilla::adapter::{Adapter, Claim, Phase, Recipient, RecoveryConfig};
-use flotilla::raft::{ChangeResult, Raft, Status};
-use flotilla::random::{self, Sequence};
-use flotilla::state::{Outcome, Rooms, SessionId, SocketId};
+use flotilla::config::RecoveryConfig;
+use flotilla::internals::adapter::{Adapter, Claim, Phase, Recipient};
+use flotilla::internals::raft::{ChangeResult, Raft, Status};
+use flotilla::internals::random::{self, Sequence};
+use flotilla::internals::state::Outcome;
+use flotilla::server::{Rooms, SessionId, SocketId};
 use serde_json::json;
 use tokio_util::task::TaskTracker;
 

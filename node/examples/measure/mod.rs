@@ -5,7 +5,7 @@ use std::fs;
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
-use flotilla::state::{Applied, Change, NodeUp, Proposal, State, Verdict};
+use flotilla::internals::state::{Applied, Change, NodeUp, Proposal, State, Verdict};
 
 /// The number of changes in a log entry. A reader copies the state after each entry, which is the
 /// most expensive case.

@@ -6,12 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use bytestring::ByteString;
 use flotilla::apps::api::{Query, QueryLimits, Work};
-use flotilla::engineio::v3::{self, Form, Piece};
-use flotilla::engineio::{self, Message, Packet as EnginePacket, Revision};
-use flotilla::socketio::codec::{self, Header, Kind};
-use flotilla::socketio::{
-    self, Client, Limits, Msgpack, OutgoingPacket, Output, Packet, Parser, Payload,
-};
+use flotilla::internals::engineio::v3::{self, Form, Piece};
+use flotilla::internals::engineio::{self, Message, Packet as EnginePacket, Revision};
+use flotilla::internals::socketio::{self as codec, Client, Header, Kind, Limits, Output};
+use flotilla::socketio::{self, Msgpack, OutgoingPacket, Packet, Parser, Payload};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -20,10 +18,10 @@ use tokio::time::Instant;
 /// accepted. A call that needs no fields may have no body.
 pub fn push(input: &[u8]) {
     let Some((&name, body)) = input.split_first() else { return };
-    if flotilla::apps::push::parse_for_fuzzer(name, body) {
+    if flotilla::internals::parse_for_fuzzer(name, body) {
         let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
         if body.trim_ascii().is_empty() {
-            return assert!(flotilla::apps::push::parse_for_fuzzer(name, b"{}"));
+            return assert!(flotilla::internals::parse_for_fuzzer(name, b"{}"));
         }
         serde_json::from_slice::<&RawValue>(body).expect("an accepted body is JSON");
     }
@@ -274,7 +272,7 @@ pub fn engineio(input: &[u8]) {
     }
     engineio_v3(input);
     let Ok(query) = std::str::from_utf8(input) else { return };
-    let config = engineio::EngineConfig { allow_eio3: true, ..Default::default() };
+    let config = flotilla::config::EngineConfig { allow_eio3: true, ..Default::default() };
     for (is_get, is_upgrade) in [(true, false), (true, true), (false, false)] {
         let _ = engineio::Request::parse(query, is_get, is_upgrade, &config);
     }

@@ -39,6 +39,7 @@ use crate::raft::{Raft, UnhandledBatches};
 use crate::state::{FeatureLevel, Namespace, NodeId, PresenceRooms, SessionFilter, State, Target};
 use crate::util::fairness::step_size;
 use crate::util::limits::WarningLimit;
+use crate::util::lock::Lock as _;
 use crate::util::metrics::events::EventMonitor;
 use crate::util::metrics::waits::HandlerWaits;
 
@@ -132,12 +133,14 @@ impl Cluster {
     }
 
     /// The adapter of a namespace. The first call creates it and starts its delivery task.
+    #[cfg(feature = "planted-bugs")]
     pub fn adapter(self: &Arc<Self>, name: &Namespace, mode: DeliveryMode) -> Arc<Adapter> {
         self.recoverable_adapter(name, mode, None)
     }
 
     /// The same as [`adapter`](Self::adapter). With `recovery`, clients that lost their connection
     /// can recover their sockets.
+    #[cfg(feature = "planted-bugs")]
     pub fn recoverable_adapter(
         self: &Arc<Self>,
         name: &Namespace,
@@ -244,16 +247,16 @@ impl Cluster {
 
     /// Resolves if a delivery task has panicked. The node must stop then, because the namespace
     /// gets no more packets.
-    pub async fn failed(&self) {
+    pub(crate) async fn failed(&self) {
         self.failed.cancelled().await;
     }
 
     /// The replicated state, as far as this node has applied it.
-    pub fn view(&self) -> Arc<State> {
+    pub(crate) fn view(&self) -> Arc<State> {
         self.raft.view()
     }
 
-    pub fn raft(&self) -> &Raft {
+    pub(crate) fn raft(&self) -> &Raft {
         &self.raft
     }
 
@@ -298,7 +301,7 @@ impl Cluster {
     }
 
     /// Encodes packets with the parser of this server.
-    pub fn encoder(&self) -> &Encoder {
+    pub(crate) fn encoder(&self) -> &Encoder {
         &self.encoder
     }
 
@@ -355,7 +358,7 @@ impl Cluster {
     }
 
     /// Runs a background task until it ends or the node stops.
-    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(work));
     }
 
@@ -371,11 +374,11 @@ impl Cluster {
     }
 
     pub(super) fn unconfirmed(&self) -> MutexGuard<'_, UnconfirmedPackets> {
-        self.unconfirmed.lock().expect("nothing panics while it holds the unconfirmed packets")
+        self.unconfirmed.locked()
     }
 
     pub(super) fn lags(&self) -> MutexGuard<'_, PeerLags> {
-        self.lags.lock().expect("nothing panics while it holds the lags")
+        self.lags.locked()
     }
 
     /// Only for [`report_ack`](Self::report_ack), which knows whether the wait has moved.

@@ -21,7 +21,7 @@
 //! - `node_messages`: questions, calls and notices between nodes.
 
 mod acks;
-pub mod backbone;
+pub(crate) mod backbone;
 mod cluster;
 mod delivery;
 mod delivery_queues;
@@ -58,7 +58,7 @@ pub(crate) use namespace::sockets::ConnectSession;
 pub(crate) use namespace::sockets::MAX_ROOM_NAME_BYTES;
 pub(crate) use node_messages::calls::{CallFailure, NodeCall};
 pub(crate) use node_messages::questions::InboundQuestion;
-pub use node_messages::questions::Reply;
+pub(crate) use node_messages::questions::Reply;
 pub(crate) use observer::{
     Activity, DirectEmit, EmitOutcome, EventProblem, FinishEmit, Observer, RefusedConnect,
     SocketChange,

@@ -13,6 +13,7 @@ use super::socket_end::SocketEnd;
 use crate::raft::{Raft, Receipt, Status};
 use crate::state::SocketId;
 use crate::util::errors::ErrorKind;
+use crate::util::lock::Lock as _;
 
 /// How long to wait before a refused proposal is repeated. This applies to the ends of sockets,
 /// and to claims that reclaim sockets.
@@ -155,10 +156,10 @@ impl SocketEnds {
     }
 
     fn paced(&self) -> MutexGuard<'_, PacedEnds> {
-        self.paced.lock().expect("nothing panics while it holds the paced ends")
+        self.paced.locked()
     }
 
     pub(super) fn postponed(&self) -> MutexGuard<'_, PostponedEnds> {
-        self.postponed.lock().expect("nothing panics while it holds the postponed ends")
+        self.postponed.locked()
     }
 }

@@ -4,9 +4,10 @@
 //! from them ignores these. The load cannot refuse them, because another program may load the
 //! settings to carry the command out.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use super::{Args, Command, ConfigError};
+use crate::util::lock::Lock as _;
 
 /// The command in the arguments from which the settings were loaded last.
 static ASKED: Mutex<Option<&str>> = Mutex::new(None);
@@ -23,12 +24,12 @@ pub(super) fn note(args: &Args) {
     };
     // Tests make up arguments, and start other nodes in the same process.
     let asked = asked.filter(|&word| std::env::args_os().skip(1).any(|argument| argument == word));
-    *ASKED.lock().unwrap_or_else(PoisonError::into_inner) = asked;
+    *ASKED.locked_despite_panics() = asked;
 }
 
 /// Fails if the process was asked for something else than a node.
 pub(crate) fn refuse_if_asked_for_command() -> Result<(), ConfigError> {
-    let Some(asked) = *ASKED.lock().unwrap_or_else(PoisonError::into_inner) else { return Ok(()) };
+    let Some(asked) = *ASKED.locked_despite_panics() else { return Ok(()) };
     let problem = "this program does not carry out this command, and starts no node in its place; \
                    use the program flotilla, or let this one call flotilla::main";
     let place = "the command line".to_owned();

@@ -32,24 +32,10 @@ pub enum LogFormat {
 /// empty.
 const FOREIGN_LEVELS: [&str; 6] = ["all", "critical", "fatal", "notice", "verbose", "warning"];
 
-/// Modules that filters of the releases may name directly below `flotilla::apps`, by their folder.
-const MOVED_APPS: [(&str, &[&str]); 2] = [
-    ("dialects", &["api", "controllers", "routes"]),
-    ("services", &["admin_ui", "conformance", "gateway", "relay"]),
-];
-
 impl LogConfig {
-    /// The filter with today's targets, and without spaces around its parts. `EnvFilter` misreads
-    /// a part that begins with a space.
+    /// The filter without spaces around its parts. `EnvFilter` misreads a part that begins with one.
     pub(crate) fn directives(&self) -> String {
-        let mut filter = self.filter.split(',').map(str::trim).collect::<Vec<_>>().join(",");
-        for (folder, modules) in MOVED_APPS {
-            for module in modules {
-                let moved = format!("flotilla::apps::{folder}::{module}");
-                filter = filter.replace(&format!("flotilla::apps::{module}"), &moved);
-            }
-        }
-        filter
+        self.filter.split(',').map(str::trim).collect::<Vec<_>>().join(",")
     }
 
     /// Returns what is wrong with the filter.
@@ -82,13 +68,6 @@ mod tests {
         for filter in ["", "Info", "WARN, flotilla=Debug", "flotilla", "off"] {
             assert_eq!(check(filter), Ok(()), "{filter}");
         }
-    }
-
-    #[test]
-    fn filter_of_a_release_finds_the_modules_that_have_moved() {
-        let filter = "flotilla::apps::gateway::workers=debug,flotilla::apps=warn".to_owned();
-        let expected = "flotilla::apps::services::gateway::workers=debug,flotilla::apps=warn";
-        assert_eq!(LogConfig { filter, ..LogConfig::default() }.directives(), expected);
     }
 
     #[test]

@@ -73,7 +73,7 @@ pub(crate) use development::{DEV_DIR, DevFlags, MEMBER_FLAG, NODES_ID, SETTINGS_
 pub use full_config::FullConfig;
 pub(crate) use full_config::Reread;
 pub use log_config::{LogConfig, LogFormat};
-pub use report::SettingsReport;
+pub(crate) use report::SettingsReport;
 pub(crate) use report::log_warnings;
 pub use sections::{MetricsConfig, PresenceConfig, PublishConfig, WebhookConfig};
 pub(crate) use sources::Reader;

@@ -18,8 +18,7 @@ use crate::util::net::Certificates;
 
 /// The settings as they were read, for the commands of the program. Its text is TOML: each key
 /// with its value and its source, without secrets.
-#[doc(hidden)]
-pub struct SettingsReport {
+pub(crate) struct SettingsReport {
     pub(super) config: FullConfig,
     pub(super) places: Places,
     /// The keys that any source sets.
@@ -33,7 +32,7 @@ pub struct SettingsReport {
 
 impl SettingsReport {
     /// Refuses settings that cannot work or that leave a protection off, and names their place.
-    pub fn check(&self) -> Result<(), ConfigError> {
+    pub(crate) fn check(&self) -> Result<(), ConfigError> {
         // These come first, because they cause other errors.
         if let Some(variable) = self.misspelt.iter().find(|it| self.leaves_protection_off(it)) {
             return Err(variable.error());
@@ -59,7 +58,7 @@ impl SettingsReport {
     }
 
     /// Describes the settings that a node accepts, but that are probably mistakes.
-    pub fn warnings(&self) -> Vec<String> {
+    pub(crate) fn warnings(&self) -> Vec<String> {
         let of_values = value_warnings(&self.config.base).chain(self.config.auth.warnings());
         let of_values = of_values.chain(self.config.presence_warning());
         let of_values = of_values.map(|(key, problem)| self.places.warning(key, problem));
@@ -77,7 +76,7 @@ impl SettingsReport {
     }
 
     /// Returns the settings. The node that starts with them logs the warnings.
-    pub fn into_config(mut self) -> FullConfig {
+    pub(crate) fn into_config(mut self) -> FullConfig {
         let warnings = [self.warnings_of_sources(), self.notices].concat();
         self.config.given = Given { keys: self.given, warnings };
         self.config

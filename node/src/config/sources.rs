@@ -71,12 +71,12 @@ impl FullConfig {
 
 impl SettingsReport {
     /// Reads the settings of this process. They still need a [`check`](Self::check).
-    pub fn read(args: &Args) -> Result<Self, ConfigError> {
+    pub(crate) fn read(args: &Args) -> Result<Self, ConfigError> {
         Self::read_files(args, args.config.as_slice(), Reader::Node)
     }
 
     /// Like [`read`](Self::read), but a secret whose file cannot be read is only a warning.
-    pub fn read_for_command(args: &Args) -> Result<Self, ConfigError> {
+    pub(crate) fn read_for_command(args: &Args) -> Result<Self, ConfigError> {
         Self::read_files(args, args.config.as_slice(), Reader::Command)
     }
 

@@ -6,9 +6,9 @@
 //! ```
 //!
 //! - `protocol`: the frames of `workers/PROTOCOL.md`, and the messages of channels. No I/O.
-//! - `clients`: the *router* gives each connection of this node to a worker. It keeps each event
+//! - `router`: the *router* gives each connection of this node to a worker. It keeps each event
 //!   until the worker has handled it, so that another worker can take over.
-//! - `workers`: an *agent* serves one worker. It carries out the worker's *actions* (emits, joins,
+//! - `agent`: an *agent* serves one worker. It carries out the worker's *actions* (emits, joins,
 //!   disconnects) for clients of all nodes, so that they have one order. It passes the worker's
 //!   *replies* (acks, *verdicts* that accept or refuse a client, `data`, `done`) to the router of
 //!   the client.
@@ -26,19 +26,19 @@
 //!
 //! | To follow | In `router/` | In `agent/` |
 //! | --- | --- | --- |
-//! | an event and its ack | `routing/router/` | `worker_commands.rs`, `replies.rs` |
+//! | an event and its ack | `routing/router/` | `worker_commands.rs`, `routers/replies.rs` |
 //! | which worker gets a client | `routing/worker_pool.rs`, `routing/choice.rs`, `routing/kept_requests.rs`, `placing.rs` | |
-//! | the options of a new worker | | `option_check.rs`, and `../trial_options.rs` |
+//! | the options of a new worker | | `stream/option_check.rs`, and `../trial_options.rs` |
 //! | which worker runs `allowRequest` | `server_hooks.rs`, `checking_worker.rs` | |
 //! | a worker that stops or dies | `routing/router/lost_workers.rs` | `agent_task.rs` |
-//! | a node that dies | `remote_workers.rs` | `channels.rs`, `death_checks.rs` |
-//! | a worker that moves to another node | | `move_requests.rs`, `link_moves.rs` |
-//! | `disconnect` before `connection` | `server_hooks.rs` starts the wait, `routing/end_order.rs` decides, `awaited_ends.rs` asks | `end_queries.rs`, `agent_claims.rs` |
+//! | a node that dies | `remote_workers.rs` | `routers/channels.rs`, `moves/death_checks.rs` |
+//! | a worker that moves to another node | | `moves/move_requests.rs`, `moves/link_moves.rs` |
+//! | `disconnect` before `connection` | `server_hooks.rs` starts the wait, `routing/end_order.rs` decides, `awaited_ends.rs` asks | `routers/end_queries.rs`, `routers/agent_claims.rs` |
 //! | the order of a worker's emits | | `incoming.rs`, `cores/action_order.rs` |
-//! | calls that outlive their link | | `numbered_calls.rs`, `repeated_calls.rs` |
-//! | a standby with old data | | `takeover.rs` |
-//! | a removal without a quorum | | `worker_commands.rs`, `waiting_removals.rs` |
-//! | the copy of `socket.data` that outlives a node | | `data_with_rooms.rs` |
+//! | calls that outlive their link | | `actions/numbered_calls.rs`, `actions/repeated_calls.rs` |
+//! | a standby with old data | | `listing/takeover.rs` |
+//! | a removal without a quorum | | `worker_commands.rs`, `actions/waiting_removals.rs` |
+//! | the copy of `socket.data` that outlives a node | | `actions/data_with_rooms.rs` |
 //! | why an event was dropped | `dropped_events.rs` | |
 //!
 //! Outside the gateway, `server/connection/connect.rs` and `adapter/recovery/recover_socket.rs` write
@@ -57,8 +57,7 @@ mod protocol;
 mod report;
 mod router;
 #[cfg(feature = "planted-bugs")]
-#[doc(hidden)]
-pub mod simulated;
+pub(crate) mod simulated;
 mod trial_options;
 mod worker_report;
 
@@ -79,6 +78,7 @@ use crate::raft::Receipt;
 use crate::server::{Io, ParentNamespace};
 use crate::state::{Incarnation, NodeId};
 use crate::transport::Pace;
+use crate::util::lock::Lock as _;
 use crate::util::metrics::DROPS_EVENT_WORKER;
 use crate::util::net::ClientTls;
 use crate::util::ticks::every;
@@ -301,7 +301,7 @@ impl Gateway {
                 fewest = pending;
                 self.wait_for_busy_workers();
             }
-            if Instant::now() >= *lock(&self.workers_deadline) {
+            if Instant::now() >= *self.workers_deadline.locked() {
                 warn!("workers have not left in time");
                 break;
             }
@@ -316,8 +316,8 @@ impl Gateway {
 
     fn has_workers_or_events(&self) -> bool {
         // In this order, because an arrival is listed until its agent is.
-        let has_arrivals = !lock(&self.arrivals).is_empty();
-        let has_agents = has_arrivals || !lock(&self.agents).is_empty();
+        let has_arrivals = !self.arrivals.locked().is_empty();
+        let has_agents = has_arrivals || !self.agents.locked().is_empty();
         let router = self.router();
         has_agents || router.workers.pending_items() > 0 || router.unsent_events() > 0
     }
@@ -329,7 +329,7 @@ impl Gateway {
 
     /// Lets [`finish`](Self::finish) wait at least until then.
     fn wait_for_workers_until(&self, time: Instant) {
-        let mut deadline = lock(&self.workers_deadline);
+        let mut deadline = self.workers_deadline.locked();
         *deadline = time.max(*deadline);
     }
 
@@ -357,14 +357,14 @@ impl Gateway {
     }
 
     fn agent_queue(&self, agent: u64) -> Option<mpsc::Sender<(NodeId, Notice)>> {
-        lock(&self.agents).get(&agent).map(|entry| entry.notices.clone())
+        self.agents.locked().get(&agent).map(|entry| entry.notices.clone())
     }
 
     /// Ends a link that its worker has given up. Waits for an agent of this node, whose last emits
     /// may have skipped the log. Another agent also learns of its end from the state, or times out.
     async fn replace_link(&self, agent: u64) {
         let own =
-            lock(&self.agents).get(&agent).map(|it| (it.notices.clone(), it.has_stopped.clone()));
+            self.agents.locked().get(&agent).map(|it| (it.notices.clone(), it.has_stopped.clone()));
         if let Some((queue, has_stopped)) = own {
             let channel = ChannelId { node: self.io.cluster().raft().node_id(), agent, slot: 0 };
             drop(
@@ -410,10 +410,6 @@ impl Gateway {
     }
 
     fn router(&self) -> MutexGuard<'_, RouterShell> {
-        lock(&self.router)
+        self.router.locked()
     }
-}
-
-fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    state.lock().expect("nothing panics while it holds a lock of the gateway")
 }

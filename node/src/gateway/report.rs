@@ -10,7 +10,8 @@ use tokio::time::Instant;
 
 use super::router::Item;
 use super::worker_report::WaitReport;
-use super::{Gateway, MAX_AWAITED_ACKS, WorkerReport, lock};
+use super::{Gateway, MAX_AWAITED_ACKS, WorkerReport};
+use crate::util::lock::Lock as _;
 use crate::util::metrics::waits::{LONG_WAIT, long_seconds};
 use crate::util::metrics::worker_metrics::WORKERS_LOST;
 use crate::util::metrics::{NodeGauges, Table, TableUsage};
@@ -117,10 +118,10 @@ impl Gateway {
     pub(crate) fn report(&self) -> GatewayReport {
         let mut workers = self.worker_reports();
         workers.sort_by(|one, other| one.name.cmp(&other.name));
-        let is_recent = lock(&self.waited_in_vain_at).is_some_and(|at| at.elapsed() < RETRY_TIME);
+        let is_recent = self.waited_in_vain_at.locked().is_some_and(|at| at.elapsed() < RETRY_TIME);
         let recent_losses =
-            lock(&self.worker_losses).partition_point(|at| at.elapsed() < LOSS_WINDOW) as u64;
-        let last_loss = lock(&self.last_loss).clone().map(|(at, name)| (at.elapsed(), name));
+            self.worker_losses.locked().partition_point(|at| at.elapsed() < LOSS_WINDOW) as u64;
+        let last_loss = self.last_loss.locked().clone().map(|(at, name)| (at.elapsed(), name));
         let expected = self.io.cluster().events.expected_wait(Instant::now());
         let mut waits = self.long_waits();
         waits.retain(|it| it.queued >= LONG_WAIT || it.answered > expected);
@@ -190,14 +191,14 @@ impl Gateway {
 
     /// The emits that wait for acks, of the worker that has the most.
     pub(crate) fn awaited_acks_usage(&self) -> TableUsage {
-        let most = lock(&self.agents).values().map(|agent| agent.awaited_acks).max();
+        let most = self.agents.locked().values().map(|agent| agent.awaited_acks).max();
         Table::WORKER_ACKS.usage(most.unwrap_or(0) as u64, MAX_AWAITED_ACKS as u64)
     }
 
     pub(super) fn count_lost_worker(&self, name: &str) {
         WORKERS_LOST.add(1);
-        *lock(&self.last_loss) = Some((Instant::now(), name.chars().take(64).collect()));
-        let mut losses = lock(&self.worker_losses);
+        *self.last_loss.locked() = Some((Instant::now(), name.chars().take(64).collect()));
+        let mut losses = self.worker_losses.locked();
         losses.insert(0, Instant::now());
         losses.truncate(MAX_KEPT_LOSSES);
     }
@@ -205,11 +206,11 @@ impl Gateway {
     /// Records that a client has found no worker in time.
     pub(super) fn note_wait_in_vain(&self) {
         self.has_waited_in_vain.store(true, Ordering::Relaxed);
-        *lock(&self.waited_in_vain_at) = Some(Instant::now());
+        *self.waited_in_vain_at.locked() = Some(Instant::now());
     }
 
     fn worker_reports(&self) -> Vec<WorkerReport> {
-        lock(&self.agents).values().filter_map(|agent| agent.report.clone()).collect()
+        self.agents.locked().values().filter_map(|agent| agent.report.clone()).collect()
     }
 }
 

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use super::planted::GatewayBug;
-use super::{Gateway, GatewayConfig, NodeDetails, Placement, lock};
+use super::{Gateway, GatewayConfig, NodeDetails, Placement};
 use crate::raft::config::ClusterConfig;
 use crate::server::Io;
 use crate::transport::Pace;
+use crate::util::lock::Lock as _;
 use crate::util::net::BoxedIo;
 
 /// For all nodes of this thread: calls for more sockets than `size` have slices, which visit at most
@@ -67,8 +68,8 @@ impl SimulatedGateway {
     /// The sizes of the tables that must become empty in a cluster without clients.
     pub fn leftovers(&self) -> Vec<(&'static str, usize)> {
         let mut sizes = self.0.router().leftovers();
-        sizes.push(("arrivals", lock(&self.0.arrivals).len()));
-        sizes.extend(lock(&self.0.agents).values().flat_map(|agent| agent.leftovers.clone()));
+        sizes.push(("arrivals", self.0.arrivals.locked().len()));
+        sizes.extend(self.0.agents.locked().values().flat_map(|agent| agent.leftovers.clone()));
         sizes
     }
 }

@@ -1,7 +1,7 @@
 //! Watches the free space of the disk that holds `data_dir`, for the metrics, the status and the log.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 use tracing::{debug, info, warn};
 
 use crate::util::errors::FULL_DISK_REMEDY;
+use crate::util::lock::Lock as _;
 use crate::util::system::{self, DiskSpace};
 use crate::util::ticks::sleep_about;
 
@@ -48,7 +49,7 @@ impl DiskWatch {
 
     /// `None` if the node keeps its data in memory, or if the system does not tell the space.
     pub(super) fn reading(&self) -> Option<DiskReading> {
-        *self.lock()
+        *self.last.locked()
     }
 
     pub(super) fn warning(&self, node: &str) -> Option<String> {
@@ -90,7 +91,7 @@ impl DiskWatch {
     fn update(&self, space: Option<DiskSpace>) {
         let was_low = self.reading().is_some_and(|it| it.is_low);
         let reading = space.map(|space| DiskReading::new(space, was_low));
-        *self.lock() = reading;
+        *self.last.locked() = reading;
         let Some(DiskReading { space, is_low }) = reading else { return };
         let directory = self.directory.display();
         let free_bytes = space.free_bytes;
@@ -99,10 +100,6 @@ impl DiskWatch {
         } else if was_low && !is_low {
             info!(%directory, free_bytes, "the disk has enough free space again");
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<DiskReading>> {
-        self.last.lock().expect("no code panics under this lock")
     }
 }
 

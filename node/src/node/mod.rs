@@ -3,9 +3,9 @@
 //! `node/parts.rs` gives each part its settings, and `node/start.rs` starts the parts. `node/run.rs`
 //! waits for a reason to stop, and `node/drain.rs` then stops the parts.
 
-pub mod admin;
+pub(crate) mod admin;
 mod admin_view;
-pub mod application;
+pub(crate) mod application;
 mod built_in_apps;
 pub(crate) mod demo;
 mod disk_space;
@@ -14,15 +14,15 @@ mod drain_schedule;
 mod greeting;
 mod health;
 mod operations;
-pub mod parts;
+pub(crate) mod parts;
 mod ports;
 mod reload;
 mod run;
 mod start;
 mod start_error;
 mod tables;
-pub mod telemetry;
-pub mod testing;
+pub(crate) mod telemetry;
+pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 mod window_advice;
@@ -53,7 +53,7 @@ use health::Health;
 use operations::NodeOperations;
 use reload::Reloadable;
 
-pub use crate::transport::EngineLayer;
+pub use crate::transport::{EitherFuture, EngineLayer, EngineService, NotFound};
 pub use drain::DrainError;
 pub(crate) use greeting::Greeting;
 pub use ports::Addresses;

@@ -312,7 +312,7 @@ fn inspect(data_dir: &Path) -> Result<(), Failure> {
 fn recover(data_dir: &Path) -> Result<(), Failure> {
     let runtime = Builder::new_current_thread().build()?;
     let report = |damage: &str| print_warnings(&[format!("left out damaged data: {damage}")]);
-    let recovered = runtime.block_on(raft::recover_and_report(data_dir, report))?;
+    let recovered = runtime.block_on(raft::recover(data_dir, report))?;
     let raft::RecoveredCluster { sessions, sockets, before } = recovered;
     Ok(writeln!(
         io::stdout(),

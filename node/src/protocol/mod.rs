@@ -1,4 +1,4 @@
 //! The protocols of clients, without I/O.
 
-pub mod engineio;
+pub(crate) mod engineio;
 pub mod socketio;

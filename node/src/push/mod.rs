@@ -118,7 +118,7 @@ impl Answer {
 }
 
 /// Parses a body for the fuzzer. Returns whether it is a valid call.
-#[doc(hidden)]
+#[cfg(feature = "planted-bugs")]
 pub fn parse_for_fuzzer(name: u8, body: &[u8]) -> bool {
     let names = CallName::ALL;
     Call::parse(names[usize::from(name) % names.len()], body).is_ok()

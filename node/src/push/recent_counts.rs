@@ -8,6 +8,7 @@ use indexmap::IndexMap;
 use tokio::time::Instant;
 
 use crate::state::Target;
+use crate::util::lock::Lock as _;
 
 /// Up to this many sockets, each page has current counts.
 const SHORT_LIST: usize = 1000;
@@ -50,7 +51,7 @@ impl RecentCounts {
     }
 
     fn lists(&self) -> MutexGuard<'_, IndexMap<u64, (Instant, Counts)>> {
-        self.lists.lock().expect("no code panics under this lock")
+        self.lists.locked()
     }
 }
 

@@ -5,13 +5,14 @@
 //! for last.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
 
 use crate::server::auth::MayJoin;
 use crate::server::{Ack, Data, EmitError, EventFailure, ExtractError, RetryWindow, Socket};
 use crate::state::{RoomAction, SocketId};
+use crate::util::lock::Lock as _;
 
 /// The rooms of this node's sockets with a request that may still be retried.
 #[derive(Default)]
@@ -70,28 +71,24 @@ impl RoomRequests {
 
     fn open(&self, socket: SocketId, room: &str, action: RoomAction) -> OpenRequest<'_> {
         let key = (socket, room.to_owned());
-        let mut rooms = self.lock();
+        let mut rooms = self.0.locked_despite_panics();
         let open =
             rooms.entry(key.clone()).or_insert(OpenRoom { last_action: action, requests: 0 });
         open.last_action = action;
         open.requests += 1;
         OpenRequest { requests: self, key }
     }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<(SocketId, String), OpenRoom>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl OpenRequest<'_> {
     fn last_action(&self) -> RoomAction {
-        self.requests.lock()[&self.key].last_action
+        self.requests.0.locked_despite_panics()[&self.key].last_action
     }
 }
 
 impl Drop for OpenRequest<'_> {
     fn drop(&mut self) {
-        let mut rooms = self.requests.lock();
+        let mut rooms = self.requests.0.locked_despite_panics();
         let Some(open) = rooms.get_mut(&self.key) else { return };
         open.requests -= 1;
         if open.requests == 0 {

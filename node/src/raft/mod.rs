@@ -22,7 +22,7 @@
 
 mod apply;
 mod base;
-pub mod config;
+pub(crate) mod config;
 mod lifecycle;
 mod membership;
 pub(crate) mod network;
@@ -44,6 +44,7 @@ use tonic::service::Routes;
 use tracing::{error, warn};
 
 use crate::state::{Change, FeatureLevel, Incarnation, Namespace, NodeId, State};
+use crate::util::lock::Lock as _;
 use crate::util::ticks::sleep_about;
 use apply::apply_outputs::PacketFilter;
 use base::failure_cause::FailureCause;
@@ -59,15 +60,15 @@ pub(crate) use apply::delivery_batch::UnhandledBatches;
 pub(crate) use apply::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent};
 pub(crate) use apply::packet_states::PacketState;
 pub(crate) use apply::recent_reconnects::{NewSocket, RecentReconnects, ShownToken};
-pub use base::cluster_clock::Clock;
+pub(crate) use base::cluster_clock::Clock;
 pub(crate) use base::cluster_clock::system_clock;
 pub(crate) use base::markers::{AwaitedMarker, AwaitedMarkers, Marker};
 pub use base::planted::{ParcelBug, PlantedBug};
 pub use base::receipt::{ChangeResult, ProposeError, Receipt, Waiter};
-pub use lifecycle::inspect::inspect;
+pub(crate) use lifecycle::inspect::inspect;
 pub(crate) use lifecycle::inspect::last_entry;
-pub(crate) use lifecycle::recover::recover_and_report;
-pub use lifecycle::recover::{RecoveredCluster, recover};
+pub(crate) use lifecycle::recover::RecoveredCluster;
+pub(crate) use lifecycle::recover::recover;
 pub use lifecycle::start::start_options::{Options, RaftStartError, Threads};
 pub use lifecycle::stats::RaftStats;
 pub use membership::SessionLimit;
@@ -106,12 +107,12 @@ pub struct Raft {
 impl Raft {
     /// The gRPC services of consensus. Serve them at the address of the node, on
     /// [`handle`](Self::handle).
-    pub fn routes(&self) -> Routes {
+    pub(crate) fn routes(&self) -> Routes {
         RaftService { shared: self.shared.clone(), stop: self.stop.clone() }.routes()
     }
 
     /// The runtime on which consensus runs.
-    pub fn handle(&self) -> &Handle {
+    pub(crate) fn handle(&self) -> &Handle {
         &self.handle
     }
 
@@ -142,7 +143,7 @@ impl Raft {
     }
 
     /// The cluster's feature level, as far as this node has applied the log. It never falls.
-    pub fn feature_level(&self) -> FeatureLevel {
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
         self.shared.view.agreed_level().get()
     }
 
@@ -201,7 +202,7 @@ impl Raft {
     }
 
     /// Ends the subscription of a namespace.
-    pub fn unsubscribe(&self, namespace: &Namespace) {
+    pub(crate) fn unsubscribe(&self, namespace: &Namespace) {
         self.shared.outputs.unsubscribe(namespace);
     }
 
@@ -213,7 +214,7 @@ impl Raft {
     }
 
     /// All nodes that have ever registered, including dead ones.
-    pub fn peers(&self) -> watch::Receiver<Arc<[Peer]>> {
+    pub(crate) fn peers(&self) -> watch::Receiver<Arc<[Peer]>> {
         self.shared.outputs.watch_peers()
     }
 
@@ -228,7 +229,7 @@ impl Raft {
     }
 
     /// The cluster's time, by which changes are stamped. In milliseconds since the Unix epoch.
-    pub fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         self.shared.clock.now_ms()
     }
 
@@ -320,7 +321,7 @@ impl Raft {
     }
 
     /// The leader, as far as this node knows.
-    pub fn leader(&self) -> Option<NodeId> {
+    pub(crate) fn leader(&self) -> Option<NodeId> {
         self.shared.known_leader.borrow().id()
     }
 
@@ -334,7 +335,7 @@ impl Raft {
     ///
     /// This polls, because openraft's metrics change with every entry, and would wake a waiting
     /// task each time.
-    pub async fn failed(&self) -> String {
+    pub(crate) async fn failed(&self) -> String {
         let metrics = self.shared.consensus.metrics();
         loop {
             let state = metrics.borrow_watched().running_state.clone();
@@ -349,7 +350,7 @@ impl Raft {
 
     /// Ends consensus on this node. Changes that [`drain`](Self::drain) has not waited for may or
     /// may not be committed.
-    pub async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         self.stop.cancel();
         self.tasks.close();
         let is_hung = self.shared.disk.hangs_for(HUNG_AT_STOP).await;
@@ -407,7 +408,7 @@ impl Raft {
     }
 
     fn take_threads(&self) -> Option<OwnThreads> {
-        self.own_threads.lock().expect("no code panics under this lock").take()
+        self.own_threads.locked().take()
     }
 }
 

@@ -20,6 +20,7 @@
 //! | `on("disconnecting")`, `on("disconnect")`, `on("error")` | [`Socket::on_disconnecting`], [`Socket::on_disconnect`], [`Socket::on_error`]; the same of a namespace |
 //! | `prependListener`, `prependOnceListener` | [`Socket::prepend`], [`Socket::prepend_once`] |
 //! | `off("event", f)`, `removeAllListeners("event")` | [`Socket::remove_listener`] with the id that `on` has returned, [`Socket::off`] |
+//! | `offAny(f)`, `offAnyOutgoing(f)` | [`Socket::remove_listener`] |
 //! | `listenerCount`, `rawListeners`, `setMaxListeners` | [`Socket::listeners`]. Their number has no limit |
 //! | `socket.nsp`, `socket.connected` | [`Socket::namespace`], [`Socket::is_connected`] |
 //! | `socket.handshake`, `socket.request` | [`Socket::handshake_details`], [`Socket::handshake`] |
@@ -40,7 +41,7 @@
 //!
 //! Read the code in this order. Each step uses only the earlier ones.
 //!
-//! 1. `base/`: errors, settings, lists of listeners, session tokens and pending session writes
+//! 1. `auth/` verifies and signs tokens. `base/`: errors, settings, lists of listeners, session tokens and pending session writes
 //! 2. `objects/`: the data of the server, a namespace, a socket and the call of a handler
 //! 3. `broadcast/`: selects sockets on all nodes, and emits to them
 //! 4. `session/`: reads and writes the session of a client
@@ -63,7 +64,6 @@ pub(crate) mod auth;
 mod base;
 mod broadcast;
 mod connection;
-pub mod extractors;
 mod handlers;
 mod io;
 mod namespace;
@@ -118,7 +118,7 @@ pub use socket::conn::Conn;
 pub use crate::adapter::{OutboxSize, Part, Projector, RoomEvent};
 pub use crate::protocol::engineio::RequestError;
 pub use crate::raft::ProposeError;
-pub use crate::state::{FilterError, NodeId, Rooms, SessionId, SocketId};
+pub use crate::state::{FilterError, InvalidId, NodeId, Rooms, SessionId, SocketId};
 pub use crate::transport::{
     ConnectionError, Engine, ErrorContext, Exchange, Forbidden, Halt, Handshake,
 };

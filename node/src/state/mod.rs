@@ -40,6 +40,7 @@ pub(crate) use apply::socket_changes::RoomAction;
 pub use apply::{Applied, Verdict};
 pub(crate) use callers::Caller;
 pub(crate) use change::Login;
+pub(crate) use change::Namespace;
 pub(crate) use change::calls::{CallerLink, CallerUp, Calls};
 pub(crate) use change::copy_data::{CopyData, NewData};
 pub(crate) use change::exclusions::Exclusions;
@@ -66,9 +67,7 @@ pub(crate) use change::target::{FIELD_HEADER_BYTES, GUESTS_PREFIX, large_integer
 pub use change::target::{FilterError, SessionFilter, Target};
 pub(crate) use change::text_patch::{PatchPiece, TextPatch};
 pub(crate) use change::ticket::{Keepers, TargetHash, Ticket, node_hash, room_hash};
-pub use change::{
-    Change, Namespace, NodeId, NodeUp, Owner, Packet, Proposal, RecoveryTerms, Rooms, SocketUp,
-};
+pub use change::{Change, NodeId, NodeUp, Owner, Packet, Proposal, RecoveryTerms, Rooms, SocketUp};
 pub(crate) use change::{ClaimKey, Incarnation, NO_CLAIM, SocketClaim};
 pub use lookup::SocketView;
 pub(crate) use lookup::room_sizes::RoomSize;
@@ -90,7 +89,8 @@ pub(crate) use revocations::MAX_REVOCATIONS;
 pub use sessions::key_index::SessionKeys;
 pub(crate) use sessions::key_index::value_hash;
 pub use sessions::next_revision;
-pub use sessions::row::Session;
+#[cfg(test)]
+use sessions::row::Session;
 pub(crate) use sessions::row::SessionRow;
 #[cfg(test)]
 pub(crate) use sessions::{SESSION_TTL_MS, SOCKETLESS_SESSION_TTL_MS};

@@ -31,7 +31,7 @@ pub enum NodeStatus {
 }
 
 impl NodeStatus {
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Alive => "alive",
             Self::Draining => "draining",

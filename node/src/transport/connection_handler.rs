@@ -17,14 +17,8 @@ use crate::state::SocketId;
 
 use super::embedding::engine_hooks::{Engine, Forbidden};
 
-/// Other crates cannot name this type. So they can neither call nor implement a method that takes
-/// it, and the method may change.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct NodeOnly;
-
 /// Handles the messages of one connection. The connection's task owns it, and makes one call at a
 /// time. To send packets or to close the connection, the handler uses the outbox.
-#[expect(private_interfaces, reason = "see `NodeOnly`")]
 pub trait ConnectionHandler: Send + 'static {
     fn handle_message(&mut self, message: Message);
     /// Called when the outbox has woken the task: it has packets, a nudge or a reason to close. A
@@ -58,19 +52,16 @@ pub trait ConnectionHandler: Send + 'static {
     }
     /// Whether the client has said that it closes its WebSocket when it gets an invalid packet. A
     /// planned close then sends one.
-    #[doc(hidden)]
-    fn client_closes_first(&self, _: NodeOnly) -> bool {
+    fn client_closes_first(&self) -> bool {
         false
     }
     /// A function that gets the messages that arrive after [`handle_close`](Self::handle_close).
-    #[doc(hidden)]
-    fn drop_counter(&self, _: NodeOnly) -> Option<Box<dyn FnMut(Message) + Send>> {
+    fn drop_counter(&self) -> Option<Box<dyn FnMut(Message) + Send>> {
         None
     }
 
     /// Whether other tasks may run before `handle_close`, if many clients leave together.
-    #[doc(hidden)]
-    fn paces_ends(&self, _: NodeOnly) -> bool {
+    fn paces_ends(&self) -> bool {
         false
     }
     /// The handshake of the connection, if the handler keeps it. The log line about the close then
@@ -89,7 +80,6 @@ pub trait ConnectionHandler: Send + 'static {
 }
 
 /// Creates a [`ConnectionHandler`] for each new connection.
-#[expect(private_interfaces, reason = "see `NodeOnly`")]
 pub trait Accept: Send + Sync + 'static {
     /// Whether the node accepts new connections. The transport asks before it checks the rate
     /// limits and calls [`admit`](Self::admit).
@@ -101,19 +91,18 @@ pub trait Accept: Send + Sync + 'static {
         false
     }
     /// Checks a handshake before it is accepted. The request comes without its body.
+    #[expect(private_interfaces, reason = "only the server checks handshakes")]
     fn admit(&self, _request: Parts) -> BoxFuture<'static, Result<Admitted, Denied>> {
         Box::pin(std::future::ready(Ok(Admitted::default())))
     }
     /// Whether this node is out of service or cut off from the others. The transport asks when it
     /// cannot reach the owner of a connection: another node may then be able to.
-    #[doc(hidden)]
-    fn is_cut_off(&self, _: NodeOnly) -> BoxFuture<'_, bool> {
+    fn is_cut_off(&self) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(false))
     }
     /// Whether this node knows already that it is cut off, also from `node`. The transport then
     /// does not try to reach that node, which would delay each request by seconds.
-    #[doc(hidden)]
-    fn has_given_up(&self, _node: u64, _: NodeOnly) -> bool {
+    fn has_given_up(&self, _node: u64) -> bool {
         false
     }
     /// The application's hooks. The transport asks once, at its start.

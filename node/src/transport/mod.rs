@@ -35,7 +35,7 @@ use tracing::warn;
 
 use crate::adapter::peers::Tunnels;
 use crate::adapter::{Encoded, OutboxLimits, OutboxSize, TotalCharge};
-use crate::protocol::engineio::{CloseReason, EngineConfig, ServerCause, TrustProxy};
+use crate::protocol::engineio::{EngineConfig, ServerCause, TrustProxy};
 use crate::util::limits::{ConnectionRates, RateLimits};
 use crate::util::ticks::every;
 use connection::connection_registry::{Connections, disconnect_fullest};
@@ -43,7 +43,6 @@ use http::cors::Cors;
 use http::stream_pacer::StreamPacer;
 use shutdown::{ACK_WAIT, STEP, ShutdownPhases};
 
-pub(crate) use connection_handler::NodeOnly;
 pub use connection_handler::{Accept, ConnectionHandler, Handshake, Refusal};
 pub(crate) use connection_handler::{Admitted, Denied};
 pub(crate) use embedding::either_response::EitherBody;
@@ -180,7 +179,7 @@ impl Transport {
 
     /// Whether requests to `path` are for Engine.IO. Only the prefix counts, as with the official
     /// server.
-    pub fn serves(&self, path: &str) -> bool {
+    pub(crate) fn serves(&self, path: &str) -> bool {
         path.starts_with(&self.prefix)
     }
 
@@ -195,11 +194,6 @@ impl Transport {
     }
 
     /// Ends every connection after its queued packets are sent.
-    pub fn close_all(&self, reason: CloseReason) {
-        self.close_all_because(ServerCause::Unspecified(reason));
-    }
-
-    /// Like [`close_all`](Self::close_all), with the cause for the log.
     pub(crate) fn close_all_because(&self, cause: ServerCause) {
         self.connections.close_all(cause);
     }
@@ -211,7 +205,7 @@ impl Transport {
     }
 
     /// Cuts off the clients that are still connected, because the node stops.
-    pub fn cut_off(&self) {
+    pub(crate) fn cut_off(&self) {
         self.close_all_because(ServerCause::CutOff);
         self.connections.phases.cut_off();
     }

@@ -8,7 +8,7 @@
 //! - The program has shown that it sets none, and [`make_global`] covers all other threads.
 
 use std::cell::RefCell;
-use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -19,6 +19,8 @@ use tracing::level_filters::LevelFilter;
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, Subscriber};
 use tracing_subscriber::Layer;
+
+use crate::util::lock::Lock as _;
 
 /// How long a worker waits for the others, so that none of them takes two of the tasks.
 const MEETING_TIMEOUT: Duration = Duration::from_millis(100);
@@ -110,7 +112,7 @@ async fn visit_workers(runtime: &Handle) {
         runtime.spawn(async move {
             use_on_this_thread();
             let (arrived, changed) = &*meeting;
-            let mut arrived = arrived.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut arrived = arrived.locked_despite_panics();
             *arrived += 1;
             changed.notify_all();
             drop(changed.wait_timeout_while(arrived, MEETING_TIMEOUT, |count| *count < workers));

@@ -11,9 +11,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use flotilla::config::{AdminConfig, Config, FullConfig, ListenConfig, LogConfig, NodeConfig};
+use flotilla::config::{
+    AdminConfig, ClusterConfig, Config, Durability, FullConfig, ListenConfig, LogConfig,
+    NodeConfig, RaftConfig,
+};
 use flotilla::node::Node;
-use flotilla::raft::config::{ClusterConfig, Durability, RaftConfig};
 use flotilla::server::Io;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;

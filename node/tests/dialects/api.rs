@@ -4,8 +4,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use flotilla::adapter::RecoveryConfig;
 use flotilla::apps::api::{Api, ApiError, Exports, Refusal};
+use flotilla::config::RecoveryConfig;
 use flotilla::server::{Io, Session, Socket};
 use flotilla::socketio::Binary;
 use http::request::Parts;

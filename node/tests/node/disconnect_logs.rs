@@ -3,9 +3,9 @@
 use std::fs;
 use std::time::Duration;
 
-use flotilla::adapter::OutboxLimits;
-use flotilla::engineio::EngineConfig;
-use flotilla::transport::Pages;
+use flotilla::config::EngineConfig;
+use flotilla::internals::adapter::OutboxLimits;
+use flotilla::internals::transport::Pages;
 use tempfile::NamedTempFile;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;

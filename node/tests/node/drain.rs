@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use flotilla::adapter::RecoveryConfig;
-use flotilla::config::{Config, FullConfig};
+use flotilla::config::{Config, FullConfig, RecoveryConfig};
 use flotilla::server::{Ack, Args, EmitError, Io};
 use http::request::Parts;
 use tokio::io::AsyncWriteExt;

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use flotilla::config::{Config, FullConfig};
-use flotilla::engineio::EngineConfig;
-use flotilla::metrics;
+use flotilla::config::{Config, EngineConfig, FullConfig};
+use flotilla::internals::metrics;
 use flotilla::server::{Ack, Args, Data, Io, Socket};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -146,7 +145,7 @@ async fn idle_stream_is_closed_after_the_time_that_is_set() {
     let node = Node::with_keep_alive(
         engine,
         Default::default(),
-        flotilla::transport::Pages::new(),
+        flotilla::internals::transport::Pages::new(),
         keep_alive,
     )
     .await;

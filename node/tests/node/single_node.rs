@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use flotilla::adapter::DeliveryMode;
-use flotilla::config::{Config, NamespaceConfig};
+use flotilla::config::{Config, DeliveryMode, NamespaceConfig};
 use flotilla::server::{Ack, Io, Socket};
 
 use crate::common::client::Client;

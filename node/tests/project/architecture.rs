@@ -1,50 +1,19 @@
 //! The rules of docs/ARCHITECTURE.md that a test can check.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use regex::Regex;
 
-/// Top to bottom; a part may use those below it.
-const PARTS: [&str; 29] = [
-    "testing",
-    "extractors",
-    "program",
-    "application",
-    "node",
-    "admin",
-    "telemetry",
-    "config",
-    "apps",
-    "server",
-    "auth",
-    "transport",
-    "backbone",
-    "adapter",
-    "peers",
-    "raft",
-    "state",
-    "socketio",
-    "engineio",
-    "limits",
-    "scheduling",
-    "net",
-    "metrics",
-    "random",
-    "fairness",
-    "ticks",
-    "interim_log",
-    "errors",
-    "system",
-];
+const CORES: [&str; 4] = ["protocol", "state", "gateway/router/routing", "gateway/agent/cores"];
 
-const CORES: [&str; 5] = [
-    "socketio",
-    "engineio",
-    "state",
-    "apps/services/gateway/clients/routing",
-    "apps/services/gateway/workers/cores",
-];
+/// The folders in the map's table of layers, from top to bottom.
+fn layers() -> Vec<&'static str> {
+    let map = include_str!("../../../docs/ARCHITECTURE.md");
+    let table = map.split("\n## ").find(|section| section.starts_with("Layers")).unwrap();
+    table.lines().filter_map(|row| row.strip_prefix("| `")?.split('/').next()).collect()
+}
 
 /// Text that the code of a core must not contain.
 const IO: [&str; 7] =
@@ -90,19 +59,31 @@ fn code_after_the_declaration_of_a_file_of_tests_is_checked() {
 }
 
 #[test]
-fn imports_point_down() {
-    let mut seen = 0;
-    for (index, part) in PARTS.iter().enumerate() {
-        for (path, text) in sources(part) {
-            seen += 1;
+fn each_folder_is_a_layer_and_its_imports_point_down() {
+    let layers = layers();
+    let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("src")).unwrap();
+    let folders = entries.map(Result::unwrap).filter(|entry| entry.path().is_dir());
+    let folders: BTreeSet<_> = folders.map(|it| it.file_name().into_string().unwrap()).collect();
+    assert_eq!(folders, layers.iter().map(ToString::to_string).collect());
+    // These paths of `lib.rs` would hide the layer of an import.
+    let aliases = ["application", "apps", "internals", "prelude", "telemetry", "testing"];
+    for (index, layer) in layers.iter().enumerate() {
+        for (path, text) in sources(layer) {
             let code = code(&text);
-            for above in &PARTS[..index] {
+            for above in layers[..index].iter().chain(&aliases) {
                 let import = format!("crate::{above}::");
                 assert!(!code.contains(&import), "{} imports {above} from above", path.display());
             }
         }
     }
-    assert!(seen > 40, "only {seen} files were looked at");
+}
+
+#[test]
+fn links_to_peers_know_nothing_of_the_adapter_above_them() {
+    for (path, text) in sources("adapter/peers") {
+        let code = code(&text).replace("crate::adapter::peers", "");
+        assert!(!code.contains("crate::adapter"), "{} imports the adapter", path.display());
+    }
 }
 
 #[test]
@@ -126,7 +107,7 @@ fn cores_do_no_io() {
 #[test]
 fn router_and_agent_each_have_their_methods_in_at_most_four_files() {
     for name in ["Router", "WorkerAgent"] {
-        let mut files = sources("apps/services/gateway");
+        let mut files = sources("gateway");
         files.retain(|(_, text)| text.contains(&format!("impl {name} {{")));
         assert!((1..=4).contains(&files.len()), "give a part of {name} a type of its own");
     }
@@ -134,7 +115,7 @@ fn router_and_agent_each_have_their_methods_in_at_most_four_files() {
 
 #[test]
 fn only_raft_names_openraft_and_every_file_says_what_it_is_for() {
-    for part in PARTS {
+    for part in layers() {
         for (path, text) in sources(part) {
             assert!(text.starts_with("//!"), "{} does not say what it is for", path.display());
             let is_raft = path.to_string_lossy().contains("/src/raft/");
@@ -205,15 +186,8 @@ fn every_file_of_tests_belongs_to_a_program() {
 
 /// New programs must not learn paths of internals.
 #[test]
-fn guides_and_examples_name_no_hidden_module() {
+fn guides_and_examples_name_no_internals() {
     let node = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let library = fs::read_to_string(node.join("src/lib.rs")).unwrap();
-    let hidden = library.split("#[doc(hidden)]\npub mod ").skip(1);
-    let hidden: Vec<&str> = hidden.filter_map(|rest| rest.split(';').next()).collect();
-    assert!(hidden.contains(&"raft"), "{hidden:?}");
-    // A log target is a path too, but `=` and a level follow it.
-    let path = format!(r"flotilla::({})(::\w+)*::[{{*\w]+[^=:\w]", hidden.join("|"));
-    let path = Regex::new(&path).unwrap();
     let mut files = vec![node.join("../README.md")];
     super::links::pages(&node.join("../docs"), &mut files);
     let examples = fs::read_dir(node.join("examples")).unwrap().map(|entry| entry.unwrap().path());
@@ -223,6 +197,6 @@ fn guides_and_examples_name_no_hidden_module() {
     );
     for file in files {
         let text = fs::read_to_string(&file).unwrap();
-        assert!(path.find(&text).is_none(), "{}: {:?}", file.display(), path.find(&text));
+        assert!(!text.contains("flotilla::internals"), "{}", file.display());
     }
 }

@@ -5,8 +5,7 @@ use std::net::SocketAddr;
 
 use crate::common::client::Client;
 use crate::common::{capture_log, spawn, start_full, until};
-use flotilla::config::{AdminConfig, Config, FullConfig};
-use flotilla::raft::config::{ClusterConfig, Durability, RaftConfig};
+use flotilla::config::{AdminConfig, ClusterConfig, Config, Durability, FullConfig, RaftConfig};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

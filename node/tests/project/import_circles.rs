@@ -11,15 +11,20 @@ use super::architecture::{code, is_test, sources};
 const MAX_CIRCLE: usize = 4;
 
 /// The reading orders that the `mod.rs` of these parts give.
-const READING_ORDERS: [(&str, &str); 3] = [
+const READING_ORDERS: [(&str, &str); 5] = [
+    (
+        "util",
+        "lock system errors interim_log ticks fairness random metrics net scheduling limits keys failure_log",
+    ),
+    ("protocol", "engineio socketio"),
     (
         "server",
-        "base objects broadcast session handlers socket namespace io single_task connection",
+        "auth base objects broadcast session handlers socket namespace io single_task connection",
     ),
-    ("raft", "config base network storage apply parcels proposals membership lifecycle open"),
+    ("raft", "config base network storage apply parcels proposals membership lifecycle"),
     (
         "state",
-        "change nodes sockets sessions once_keys revocations buckets tenure workers callers sliced_calls recovery presence lookup apply snapshot open",
+        "change nodes sockets sessions once_keys revocations buckets tenure workers callers sliced_calls recovery presence lookup apply snapshot",
     ),
 ];
 
@@ -111,9 +116,6 @@ fn imports(module: &ItemPath, text: &str) -> BTreeMap<String, Import> {
         for (name, path) in flatten(&item.tree, module.clone()) {
             let is_private = matches!(item.vis, Visibility::Inherited);
             let is_used = is_private || words().filter(|word| *word == name).count() > 1;
-            // `architecture.rs` checks that closed types are only passed on.
-            let is_closed = !is_private && path[0] == "released";
-            let is_used = is_used && !is_closed;
             imports.insert(name, Import { path, is_used });
         }
     }

@@ -7,9 +7,9 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla::adapter::RecoveryConfig;
 use flotilla::apps::controllers::{Controller, SocketServer};
 use flotilla::apps::routes::{Request, Routes, Table};
+use flotilla::config::RecoveryConfig;
 use flotilla::extractors::Rejection;
 use flotilla::prelude::*;
 use flotilla::server::{Projector, SessionId};

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use crate::support::http::{Response, receive, send};
 use crate::support::{Node, PATIENCE, Ws, event_with_attachments, message};
-use flotilla::engineio::v3::{Form, Piece, append};
-use flotilla::engineio::{CloseReason, EngineConfig};
+use flotilla::config::EngineConfig;
+use flotilla::internals::engineio::CloseReason;
+use flotilla::internals::engineio::v3::{Form, Piece, append};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::Message;

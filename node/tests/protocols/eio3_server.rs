@@ -1,8 +1,7 @@
 //! Tests clients with revision 4 of Socket.IO's protocol (Engine.IO 3) together with clients of
 //! revision 5.
 
-use flotilla::adapter::DeliveryMode;
-use flotilla::config::Config;
+use flotilla::config::{Config, DeliveryMode};
 use flotilla::server::{Ack, AckError, Args, Auth, ConnectError, Data, Io, Reason, Socket};
 use flotilla::socketio::Binary;
 use serde_json::{Value, json};

@@ -6,9 +6,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use bytestring::ByteString;
-use flotilla::engineio;
+use flotilla::internals::engineio;
+use flotilla::internals::socketio::Kind;
 use flotilla::server::{Ack, Args, ConnectError, Io, Reason, Socket};
-use flotilla::socketio::codec::Kind;
 use flotilla::socketio::{
     Body, Decoder, Msgpack, OutgoingPacket, Packet, Parser, ParserChoice, ProtocolError,
 };

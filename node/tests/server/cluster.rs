@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flotilla::adapter::DeliveryMode;
+use flotilla::config::DeliveryMode;
 use flotilla::server::{Ack, AckError, Data, Io, NamespaceHandle, Socket};
 use serde_json::{Value, json};
 

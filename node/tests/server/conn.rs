@@ -5,8 +5,7 @@ use std::future::{Ready, ready};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use flotilla::adapter::OutboxSize;
-use flotilla::server::{ConnectError, Event, Io, Reason, Socket};
+use flotilla::server::{ConnectError, Event, Io, OutboxSize, Reason, Socket};
 
 use crate::common::{Notes, TestNode, noted, spawn, start, start_with, until};
 

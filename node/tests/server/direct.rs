@@ -1,8 +1,8 @@
 //! Tests that direct delivery between nodes loses nothing that the Redis adapter delivers.
 
-use flotilla::adapter::DeliveryMode;
+use flotilla::config::DeliveryMode;
+use flotilla::internals::state::FeatureLevel;
 use flotilla::server::{Io, NamespaceHandle, Socket};
-use flotilla::state::FeatureLevel;
 
 use crate::common::client::Client;
 use crate::common::{TestNode, gauge, start_three, until};

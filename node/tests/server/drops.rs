@@ -19,7 +19,7 @@ fn owning<T: Send + Sync + 'static>(value: T) -> impl Fn() -> Ready<()> + Send +
 fn assert_keeps_no_handler(socket: &Socket) {
     let owned = Arc::new(socket.clone());
     let handler = || owning(owned.clone());
-    let calls: [&dyn Fn(); 12] = [
+    let calls: [&dyn Fn(); 10] = [
         &|| _ = socket.on("a", handler()),
         &|| _ = socket.once("a", handler()),
         &|| _ = socket.prepend("a", handler()),
@@ -28,9 +28,7 @@ fn assert_keeps_no_handler(socket: &Socket) {
         &|| _ = socket.on_disconnecting(handler()),
         &|| _ = socket.on_disconnect(handler()),
         &|| _ = socket.on_any(handler()),
-        &|| _ = socket.prepend_any(handler()),
         &|| _ = socket.on_any_outgoing(handler()),
-        &|| _ = socket.prepend_any_outgoing(handler()),
         &|| {
             let owned = owned.clone();
             socket.with(move |_event| {
@@ -129,18 +127,14 @@ async fn destructor_of_a_removed_value_may_use_the_socket() {
     let node = start(|_io| {}).await;
     let _client = node.connect().await;
     let socket = until("the socket", async || node.io().of("/").sockets().pop()).await;
-    let calls: [fn(&Socket, CallOnDrop); 7] = [
+    let calls: [fn(&Socket, CallOnDrop); 6] = [
         |socket, value| socket.remove_listener(socket.on("a", owning(value))),
         |socket, value| socket.remove_listener(socket.on_error(owning(value))),
-        |socket, value| socket.off_any(socket.on_any(owning(value))),
-        |socket, value| socket.off_any_outgoing(socket.on_any_outgoing(owning(value))),
+        |socket, value| socket.remove_listener(socket.on_any(owning(value))),
+        |socket, value| socket.remove_listener(socket.on_any_outgoing(owning(value))),
         |socket, value| {
             socket.on("a", owning(value));
             socket.off("a");
-        },
-        |socket, value| {
-            socket.on("a", owning(value));
-            socket.remove_all_listeners();
         },
         |socket, value| {
             socket.set_extension(Some(value));
@@ -172,7 +166,7 @@ async fn destructor_of_a_removed_handler_may_change_the_namespace() {
     let (node, notes) = (start(|_io| {}).await, Notes::default());
     let namespace = node.io().of("/");
     let value = CallOnDrop::new(&notes, &namespace, |namespace| namespace.off("b"));
-    namespace.remove_listener(namespace.add_listener("a", owning(value)));
+    namespace.on("a", owning(value)).off("a");
     assert_eq!(noted(&notes, 1).await, ["returned"]);
 }
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use flotilla::adapter::DeliveryMode;
+use flotilla::config::DeliveryMode;
 use flotilla::server::{
-    Ack, Args, Data, EmitError, Event, EventError, EventName, Io, Reason, Socket,
+    Ack, Args, Data, EmitError, Event, EventError, EventName, Io, ListenerId, Reason, Socket,
 };
 use serde_json::json;
 
@@ -29,17 +29,14 @@ async fn catch_all_listeners_get_every_event_in_order() {
     let node = start(move |io: &Io| {
         io.of("/")
             .on_connect(move |socket: Socket| {
+                let first = socket.on_any(noting(&theirs, "first"));
                 let second = socket.on_any(noting(&theirs, "second"));
-                let first = socket.prepend_any(noting(&theirs, "first"));
-                assert_eq!(socket.listeners_any(), [first, second]);
-                socket.on("off", move |socket: Socket, ack: Ack| {
-                    socket.off_any(second);
-                    async move { ack.send(&socket.listeners_any().len()).unwrap() }
-                });
-                socket.on("none", async |socket: Socket, ack: Ack| {
-                    socket.off_any(None);
-                    ack.send(&socket.listeners_any().len()).unwrap();
-                });
+                for (event, listener) in [("off", second), ("none", first)] {
+                    socket.on(event, move |socket: Socket, ack: Ack| {
+                        socket.remove_listener(listener);
+                        async move { ack.send(socket.has_catch_all_listeners()).unwrap() }
+                    });
+                }
                 async {}
             })
             .on("known", async |ack: Ack| ack.send("handled").unwrap());
@@ -50,9 +47,9 @@ async fn catch_all_listeners_get_every_event_in_order() {
     client.expect(r#"30["handled"]"#).await;
     client.send(r#"2["unknown"]"#).await;
     client.send(r#"21["off"]"#).await;
-    client.expect("31[1]").await;
+    client.expect("31[true]").await;
     client.send(r#"22["none"]"#).await;
-    client.expect("32[0]").await;
+    client.expect("32[false]").await;
     client.send(r#"23["known"]"#).await;
     client.expect(r#"33["handled"]"#).await;
     let wanted = [
@@ -121,21 +118,21 @@ async fn outgoing_listeners_get_every_packet_from_any_emitter() {
                 .with({
                     let notes = theirs.clone();
                     move |socket: Socket| {
-                        socket.on_any_outgoing(noting(&notes, "heard"));
+                        socket.set_extension(vec![socket.on_any_outgoing(noting(&notes, "heard"))]);
                         socket.emit("early", &());
                         async { Ok(()) }
                     }
                 })
                 .on("more", move |socket: Socket, ack: Ack| {
                     let last = socket.on_any_outgoing(noting(&theirs, "last"));
-                    let first = socket.prepend_any_outgoing(noting(&theirs, "first"));
-                    let all = socket.listeners_any_outgoing();
-                    assert_eq!((all.len(), all[0], all[2]), (3, first, last));
+                    let heard = socket.extension::<Vec<ListenerId>>().unwrap()[0];
+                    socket.set_extension(vec![heard, last]);
                     async move { ack.send("acks are no events").unwrap() }
                 })
                 .on("none", async |socket: Socket, ack: Ack| {
-                    socket.off_any_outgoing(None);
-                    assert!(socket.listeners_any_outgoing().is_empty());
+                    let all = socket.extension::<Vec<ListenerId>>().unwrap();
+                    all.iter().for_each(|listener| socket.remove_listener(*listener));
+                    assert!(!socket.has_catch_all_listeners());
                     ack.send(&()).unwrap();
                 });
         })
@@ -163,13 +160,13 @@ async fn outgoing_listeners_get_every_packet_from_any_emitter() {
         client.send(r#"2/n,0["more"]"#).await;
         until("the answer", async || client.text().await.starts_with("3/n,0").then_some(())).await;
         namespace.emit("three", &()).await.unwrap();
-        assert_eq!(noted(&notes, 8).await[5..], ["first three ", "heard three ", "last three "]);
+        assert_eq!(noted(&notes, 7).await[5..], ["heard three ", "last three "]);
         client.send(r#"2/n,1["none"]"#).await;
         client.expect(r#"2/n,["three"]"#).await;
         client.expect("3/n,1[]").await;
         namespace.emit("silent", &()).await.unwrap();
         client.expect(r#"2/n,["silent"]"#).await;
-        assert_eq!(noted(&notes, 8).await.len(), 8);
+        assert_eq!(noted(&notes, 7).await.len(), 7);
     }
 }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use flotilla::adapter::{DeliveryMode, RecoveryConfig};
-use flotilla::metrics::RECOVERIES;
+use flotilla::config::{DeliveryMode, RecoveryConfig};
+use flotilla::internals::metrics::RECOVERIES;
 use flotilla::server::{Ack, Data, EventName, Io, Socket};
 use futures_util::FutureExt as _;
 use serde_json::{Value, json};

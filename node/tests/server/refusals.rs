@@ -5,8 +5,8 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use flotilla::config::FullConfig;
+use flotilla::internals::state::MAX_ROOMS;
 use flotilla::server::{Agreed, EmitError, Io, SessionError, SessionId, SessionUpdate};
-use flotilla::state::MAX_ROOMS;
 use flotilla::{Error, ErrorKind};
 use serde_json::json;
 

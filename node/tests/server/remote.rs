@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use flotilla::engineio::TransportKind;
+use flotilla::config::TransportKind;
 use flotilla::server::{
     Ack, Data, FetchedSockets, Io, NamespaceHandle, Reason, RoomEvent, Socket, Transport,
 };

@@ -1,9 +1,9 @@
 //! Tests the selection of sockets for emits and other operations, on one node and in both delivery
 //! modes.
 
-use flotilla::adapter::DeliveryMode;
+use flotilla::config::DeliveryMode;
+use flotilla::internals::state::MAX_ROOMS;
 use flotilla::server::{Ack, Data, EmitError, Io, NamespaceHandle, Socket};
-use flotilla::state::MAX_ROOMS;
 use serde_json::json;
 
 use crate::common::client::Client;

@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use flotilla::adapter::DeliveryMode;
+use flotilla::config::DeliveryMode;
 use flotilla::server::{AckError, EmitError, Io, NamespaceHandle, ServerEvent, Socket};
 use flotilla::socketio::Binary;
 use serde_json::{Value, json};

@@ -6,13 +6,11 @@ use std::time::Duration;
 use crate::common::client::Client;
 use crate::common::roaming::{Answer, receive, send};
 use crate::common::{TestNode, start, start_with, until};
-use flotilla::adapter::RecoveryConfig;
-use flotilla::config::Config;
+use flotilla::config::{Config, RecoveryConfig};
 use flotilla::server::{
-    Ack, Data, ErrorContext, Io, Secret, Session, SessionConfig, SessionError, SessionSource,
-    Socket,
+    Ack, Data, ErrorContext, Io, Secret, Session, SessionConfig, SessionError, SessionId,
+    SessionSource, Socket,
 };
-use flotilla::state::SessionId;
 use http::HeaderMap;
 use serde_json::{Value, json};
 

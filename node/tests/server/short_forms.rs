@@ -7,8 +7,9 @@ use std::sync::{Arc, Mutex};
 
 use flotilla::ErrorKind;
 use flotilla::apps::routes::{Request, Routes};
-use flotilla::server::{Ack, Data, EmitError, Io, Session, SessionError, SessionUpdate, Socket};
-use flotilla::state::SessionId;
+use flotilla::server::{
+    Ack, Data, EmitError, Io, Session, SessionError, SessionId, SessionUpdate, Socket,
+};
 use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 

@@ -222,8 +222,7 @@ async fn sockets_have_listeners_only_while_an_admin_looks() {
     let client = node.connect().await;
     let socket = until("the socket", async || node.io().of("/").sockets().pop()).await;
     assert_eq!(socket.id().to_string(), client.id);
-    let has_listeners =
-        || !socket.listeners_any().is_empty() || !socket.listeners_any_outgoing().is_empty();
+    let has_listeners = || socket.has_catch_all_listeners();
     assert!(!has_listeners());
     let (admin, _session) = log_in(&node).await;
     until("the listeners", async || has_listeners().then_some(())).await;

@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use flotilla::adapter::RecoveryConfig;
-use flotilla::config::FullConfig;
+use flotilla::config::{FullConfig, RecoveryConfig};
 use flotilla::server::{Ack, Data, Io, Session, SessionError, SessionSource};
 use serde_json::{Value, json};
 

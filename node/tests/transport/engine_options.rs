@@ -5,7 +5,7 @@ use std::io::Read;
 use crate::support::http::{Response, send};
 use crate::support::{Node, PATIENCE, message};
 use flate2::read::{GzDecoder, ZlibDecoder};
-use flotilla::engineio::{
+use flotilla::config::{
     CompressionConfig, CookieConfig, CorsConfig, EngineConfig, Origins, TransportKind,
 };
 use tokio::io::AsyncReadExt;

@@ -4,9 +4,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::support::{Node, message};
-use flotilla::adapter::{OutboxLimits, Pushed};
-use flotilla::engineio::{CloseReason, EngineConfig};
-use flotilla::transport::Pages;
+use flotilla::config::EngineConfig;
+use flotilla::internals::adapter::{OutboxLimits, Pushed};
+use flotilla::internals::engineio::CloseReason;
+use flotilla::internals::transport::Pages;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_tungstenite::MaybeTlsStream;

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use crate::support::http::{receive, send};
 use crate::support::{Node, PATIENCE, message};
-use flotilla::adapter::{OutboxLimits, Pushed};
-use flotilla::engineio::{CloseReason, EngineConfig};
+use flotilla::config::EngineConfig;
+use flotilla::internals::adapter::{OutboxLimits, Pushed};
+use flotilla::internals::engineio::CloseReason;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
@@ -397,7 +398,7 @@ async fn websocket_requests_are_refused_in_plain_text() {
 async fn node_that_is_not_ready_refuses_new_connections_only() {
     let node = Node::start().await;
     let sid = node.open().await;
-    *node.echo.refusal.lock().unwrap() = Some(flotilla::transport::Refusal::NoQuorum);
+    *node.echo.refusal.lock().unwrap() = Some(flotilla::internals::transport::Refusal::NoQuorum);
     let response = node.get("EIO=4&transport=polling").await;
     assert_eq!((response.status, response.body.as_str()), (503, "the node has no quorum"));
     assert_eq!(node.post(&sid, "4fine").await.body, "ok");
@@ -455,7 +456,11 @@ async fn preflight_is_answered_where_origins_are_allowed() {
 
 #[tokio::test]
 async fn pages_are_served_beside_the_connections() {
-    let pages = flotilla::transport::Pages::new().with_page("/", "text/html; charset=utf-8", "<p>");
+    let pages = flotilla::internals::transport::Pages::new().with_page(
+        "/",
+        "text/html; charset=utf-8",
+        "<p>",
+    );
     let limits = OutboxLimits { max_bytes: 1000, max_packets: 10, ..OutboxLimits::default() };
     let node = Node::with_parts(EngineConfig::default(), limits, pages).await;
     let page = node.request("GET / HTTP/1.1", "").await;

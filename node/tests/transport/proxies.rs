@@ -3,8 +3,7 @@
 use std::net::SocketAddr;
 
 use axum::{Extension, Router};
-use flotilla::config::FullConfig;
-use flotilla::engineio::TrustProxy;
+use flotilla::config::{FullConfig, TrustProxy};
 use flotilla::server::Io;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};

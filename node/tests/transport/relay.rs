@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use flotilla::config::{Config, FullConfig};
-use flotilla::metrics;
+use flotilla::internals::metrics;
 use flotilla::server::{Args, Data, Io, Reason, Socket};
 use futures_util::{SinkExt, StreamExt};
 use http::Method;

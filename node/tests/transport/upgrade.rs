@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use crate::support::http::receive;
 use crate::support::{Node, PATIENCE, Ws, message};
-use flotilla::engineio::{CloseReason, EngineConfig};
+use flotilla::config::EngineConfig;
+use flotilla::internals::engineio::CloseReason;
 use futures_util::{SinkExt, StreamExt};
 use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::Message;

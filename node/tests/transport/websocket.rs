@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::support::{NODE, Node, PATIENCE};
-use flotilla::engineio::{CloseReason, EngineConfig, Sid};
+use flotilla::config::EngineConfig;
+use flotilla::internals::engineio::{CloseReason, Sid};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::Message;

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use flotilla::apps::api::{Api, Exports};
-use flotilla::metrics;
+use flotilla::internals::metrics;
 use flotilla::server::{Ack, Session};
 use serde_json::{Value, json};
 

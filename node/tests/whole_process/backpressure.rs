@@ -5,8 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use flotilla::ErrorKind;
-use flotilla::adapter::OutboxPolicy;
-use flotilla::config::Config;
+use flotilla::config::{Config, OutboxPolicy};
 use flotilla::server::{Io, Reason, Socket};
 use futures_util::{SinkExt, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

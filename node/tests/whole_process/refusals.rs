@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use crate::common::client::Packet;
 use crate::common::{PATIENCE, start, until};
 use crate::turn;
-use flotilla::metrics;
+use flotilla::internals::metrics;
 use flotilla::server::{Ack, ConnectError, Data};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -1,7 +1,7 @@
 //! Tests the cost of recovery when many clients have missed the same packets.
 
-use flotilla::adapter::RecoveryConfig;
-use flotilla::metrics::{ENCODES, RECOVERIES};
+use flotilla::config::RecoveryConfig;
+use flotilla::internals::metrics::{ENCODES, RECOVERIES};
 use flotilla::server::Io;
 use futures_util::future::join_all;
 use serde_json::{Value, json};

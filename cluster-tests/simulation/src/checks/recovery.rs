@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla::state::KEPT_PACKET_BYTES;
+use flotilla::internals::state::KEPT_PACKET_BYTES;
 
 use super::Violation;
 use super::story::{Life, Packet, Refusal, Story};

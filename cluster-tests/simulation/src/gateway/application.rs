@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
-use flotilla::random;
+use flotilla::internals::random;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use flotilla::random;
+use flotilla::internals::random;
 use serde_json::{Value, json};
 
 use super::application::Application;

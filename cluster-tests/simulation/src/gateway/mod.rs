@@ -27,10 +27,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use flotilla::apps::gateway::simulated::GatewayBug;
-use flotilla::raft::MemoryDisk;
-use flotilla::raft::config::ClusterConfig;
-use flotilla::random::{self, Sequence};
+use flotilla::config::ClusterConfig;
+use flotilla::internals::gateway::GatewayBug;
+use flotilla::internals::raft::MemoryDisk;
+use flotilla::internals::random::{self, Sequence};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;

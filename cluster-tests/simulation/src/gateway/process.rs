@@ -3,12 +3,12 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use flotilla::adapter::RecoveryConfig;
 use flotilla::apps::gateway::Placement;
-use flotilla::apps::gateway::simulated::{SimulatedGateway, stop_pacing_ends};
-use flotilla::net::BoxedIo;
+use flotilla::config::RecoveryConfig;
+use flotilla::internals::gateway::{SimulatedGateway, stop_pacing_ends};
+use flotilla::internals::net::BoxedIo;
+use flotilla::internals::transport::Accept as _;
 use flotilla::server::Io;
-use flotilla::transport::Accept as _;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -32,7 +32,7 @@ pub(super) async fn run(setup: Arc<Setup>, machine: Arc<Machine>) -> turmoil::Re
     };
     let mut config = machine.config.clone();
     config.base.namespaces.entry(visitor::SIDE.to_owned()).or_default().recovery = Some(recovery);
-    let io = flotilla::node::parts::new_server(&backbone, &config);
+    let io = flotilla::internals::parts::new_server(&backbone, &config);
     let placement = setup.has_placement.then_some(Placement::Single);
     let gateway = SimulatedGateway::start(&io, placement);
     let listener = TcpListener::bind(("0.0.0.0", WORKER_PORT)).await?;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use flotilla::apps::gateway::simulated::set_step_size;
-use flotilla::random::{self, Sequence};
-use flotilla::state::State;
+use flotilla::internals::gateway::set_step_size;
+use flotilla::internals::random::{self, Sequence};
+use flotilla::internals::state::State;
 
 use super::application::{CALL_ROOM, Job, OVERTAKING};
 use super::journal::Stage;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use flotilla::raft::Raft;
-use flotilla::random;
+use flotilla::internals::raft::Raft;
+use flotilla::internals::random;
+use flotilla::internals::transport::Accept as _;
 use flotilla::server::Io;
-use flotilla::transport::Accept as _;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use serde_json::{Value, json};

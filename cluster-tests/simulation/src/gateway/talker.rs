@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flotilla::random;
+use flotilla::internals::random;
+use flotilla::internals::transport::Accept as _;
 use flotilla::server::Io;
-use flotilla::transport::Accept as _;
 use tokio::time::Instant;
 
 use super::Setup;

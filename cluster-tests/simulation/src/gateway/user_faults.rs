@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use flotilla::apps::gateway::simulated::GatewayBug;
-use flotilla::raft::config::ClusterConfig;
-use flotilla::random::{self, Sequence};
+use flotilla::config::ClusterConfig;
+use flotilla::internals::gateway::GatewayBug;
+use flotilla::internals::random::{self, Sequence};
 
 use super::application::{Job, LoginFault};
 use super::journal::Stage;

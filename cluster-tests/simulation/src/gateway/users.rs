@@ -3,9 +3,9 @@
 use std::mem::take;
 use std::time::Duration;
 
-use flotilla::random;
+use flotilla::internals::random;
+use flotilla::internals::transport::Accept as _;
 use flotilla::server::Io;
-use flotilla::transport::Accept as _;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::{Value, json};

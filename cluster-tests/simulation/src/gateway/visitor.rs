@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use flotilla::random;
+use flotilla::internals::random;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

@@ -20,6 +20,7 @@ use super::Requester;
 use crate::adapter::local::recipient::Recipient;
 use crate::state::SocketId;
 use crate::util::limits::WarningLimit;
+use crate::util::lock::Lock as _;
 use crate::util::metrics::{ACKS_GIVEN_UP_NODE, ACKS_GIVEN_UP_SOCKET};
 
 /// The charge for one pending ack, in bytes.
@@ -102,7 +103,7 @@ impl AckBudget {
         count: usize,
         given_up: &mut Vec<Requester>,
     ) {
-        let mut arrears = self.arrears.lock().expect("nothing panics while it holds the arrears");
+        let mut arrears = self.arrears.locked();
         arrears.added += 1;
         if count == GUARANTEED_ACKS + 1 {
             let socket = SocketArrears {

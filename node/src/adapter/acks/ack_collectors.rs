@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use super::moved_collector::MovedCollector;
 use super::{AckCollector, Answers, SocketAnswer, SocketAnswers};
 use crate::protocol::socketio::Payload;
 use crate::state::NodeId;
+use crate::util::lock::Lock as _;
 use crate::util::random;
 
 /// The open collectors by key. A collector is removed when it is complete, or when its
@@ -61,13 +62,15 @@ impl AckCollectors {
 
     pub(super) fn insert(self: &Arc<Self>, key: u64, collector: AckCollector) -> AnswersFuture {
         let (done, answers) = oneshot::channel();
-        self.lock().insert(key, OpenCollector { collector, done, reader: None, deadline: None });
+        self.open
+            .locked()
+            .insert(key, OpenCollector { collector, done, reader: None, deadline: None });
         AnswersFuture { key, ack_collectors: self.clone(), answers }
     }
 
     /// Updates a collector if it is still open. Completes it if no more answers can come.
     pub(in crate::adapter) fn feed(&self, key: u64, feed: impl FnOnce(&mut AckCollector)) {
-        let mut open = self.lock();
+        let mut open = self.open.locked();
         let Some(entry) = open.get_mut(&key) else { return };
         feed(&mut entry.collector);
         if let Some(reader) = entry.reader.take() {
@@ -83,7 +86,7 @@ impl AckCollectors {
     }
 
     pub(in crate::adapter) fn handle_node_down(&self, node: NodeId) {
-        let keys: Vec<u64> = self.lock().keys().copied().collect();
+        let keys: Vec<u64> = self.open.locked().keys().copied().collect();
         for key in keys {
             self.feed(key, |collector| collector.handle_node_down(node));
         }
@@ -95,13 +98,18 @@ impl AckCollectors {
 
     /// The collectors with a deadline up to `due_by` stop waiting for the `lapsed` peers.
     pub(super) fn handle_lapsed(&self, lapsed: Vec<NodeId>, due_by: Instant) {
-        self.lapsed.lock().expect("nothing panics while it holds the list").clone_from(&lapsed);
+        self.lapsed.locked().clone_from(&lapsed);
         if lapsed.is_empty() {
             return;
         }
         let is_due = |open: &OpenCollector| open.deadline.is_some_and(|it| it <= due_by);
-        let due: Vec<u64> =
-            self.lock().iter().filter(|(_, open)| is_due(open)).map(|(key, _)| *key).collect();
+        let due: Vec<u64> = self
+            .open
+            .locked()
+            .iter()
+            .filter(|(_, open)| is_due(open))
+            .map(|(key, _)| *key)
+            .collect();
         for key in due {
             self.feed(key, |collector| {
                 lapsed.iter().for_each(|it| collector.handle_node_down(*it))
@@ -110,16 +118,12 @@ impl AckCollectors {
     }
 
     pub(super) fn lapsed(&self) -> Vec<NodeId> {
-        self.lapsed.lock().expect("nothing panics while it holds the list").clone()
+        self.lapsed.locked().clone()
     }
 
     #[cfg(test)]
     pub(in crate::adapter) fn len(&self) -> usize {
-        self.lock().len()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, OpenCollector, FixedState>> {
-        self.open.lock().expect("nothing panics while it holds the collectors")
+        self.open.locked().len()
     }
 }
 
@@ -138,13 +142,13 @@ impl AnswersFuture {
 
     /// Whether all nodes that will answer are known.
     pub(crate) fn is_asked(&self) -> bool {
-        self.ack_collectors.lock().get(&self.key).is_none_or(|open| open.collector.asked)
+        self.ack_collectors.open.locked().get(&self.key).is_none_or(|open| open.collector.asked)
     }
 
     /// Lets the wait complete without [lapsed peers](super::lapsed_peers) before `timeout` ends.
     pub(crate) fn skip_lapsed_peers_within(&self, timeout: Duration) {
         if self.ack_collectors.notes_deadlines.load(Ordering::Relaxed)
-            && let Some(open) = self.ack_collectors.lock().get_mut(&self.key)
+            && let Some(open) = self.ack_collectors.open.locked().get_mut(&self.key)
         {
             open.deadline = Instant::now().checked_add(timeout);
         }
@@ -157,7 +161,7 @@ impl AnswersFuture {
 
     /// Ends the wait on this node. Returns the unread answers, and the collector if more can come.
     pub(crate) fn export(mut self) -> (Answers, Option<MovedCollector>) {
-        let open = self.ack_collectors.lock().remove(&self.key);
+        let open = self.ack_collectors.open.locked().remove(&self.key);
         match open {
             Some(mut open) => {
                 let moved = MovedCollector::new(self.key, &open.collector);
@@ -188,7 +192,7 @@ impl AnswersFuture {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<(Vec<SocketAnswer>, Option<bool>)> {
-        if let Some(open) = self.ack_collectors.lock().get_mut(&self.key) {
+        if let Some(open) = self.ack_collectors.open.locked().get_mut(&self.key) {
             if !open.collector.answers.is_empty() {
                 return Poll::Ready((open.collector.take().answers, None));
             }
@@ -200,11 +204,11 @@ impl AnswersFuture {
 
     /// Waits until all recipients have answered, but not longer than `timeout`. Returns the
     /// answers that have come.
-    pub async fn answers(mut self, timeout: Duration) -> Answers {
+    pub(crate) async fn answers(mut self, timeout: Duration) -> Answers {
         if let Ok(answers) = tokio::time::timeout(timeout, &mut self.answers).await {
             return answers.unwrap_or_default().into();
         }
-        let open = self.ack_collectors.lock().remove(&self.key);
+        let open = self.ack_collectors.open.locked().remove(&self.key);
         match open {
             Some(mut open) => open.collector.take().into(),
             // `feed` has just removed the collector, and its next step is to send the answers.
@@ -215,7 +219,7 @@ impl AnswersFuture {
 
 impl Drop for AnswersFuture {
     fn drop(&mut self) {
-        self.ack_collectors.lock().remove(&self.key);
+        self.ack_collectors.open.locked().remove(&self.key);
     }
 }
 
@@ -254,7 +258,7 @@ mod tests {
         let collectors = Arc::new(AckCollectors::default());
         let (key, future) = collectors.open();
         // The timeout comes between the two steps with which `feed` completes a collector.
-        let open = collectors.lock().remove(&key).unwrap();
+        let open = collectors.open.locked().remove(&key).unwrap();
         let complete = async {
             tokio::time::sleep(Duration::from_secs(2)).await;
             open.done.send(SocketAnswers { answers: Vec::new(), is_complete: true })

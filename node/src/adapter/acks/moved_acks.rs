@@ -13,6 +13,7 @@ use super::moved_collector::MovedCollector;
 use super::{AckReport, Requester};
 use crate::adapter::cluster::Cluster;
 use crate::state::NodeId;
+use crate::util::lock::Lock as _;
 
 /// Diverts the reports for some emits until it is dropped.
 pub(crate) struct AckDiversion {
@@ -49,7 +50,7 @@ impl Cluster {
         let Some(diverted) = diversions.iter().rfind(|it| it.keys.contains(&key)) else {
             return self.send_ack_report(requester, report);
         };
-        match &mut *diverted.destination.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &mut *diverted.destination.locked_despite_panics() {
             Destination::Parked(reports) => reports.push((key, report)),
             &mut Destination::Node(node) => self.send_ack_report(Requester { node, key }, report),
         }
@@ -59,8 +60,7 @@ impl Cluster {
 impl AckDiversion {
     /// `node` must have imported the collectors.
     pub(crate) fn redirect(&self, node: NodeId) {
-        let mut destination =
-            self.diverted.destination.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut destination = self.diverted.destination.locked_despite_panics();
         let before = std::mem::replace(&mut *destination, Destination::Node(node));
         if let Destination::Parked(reports) = before {
             for (key, report) in reports {

@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -12,6 +12,7 @@ use crate::adapter::local::Local;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::packets::encoded::Encoded;
 use crate::state::{SocketId, Target};
+use crate::util::lock::Lock as _;
 
 /// The packets of one namespace that this node has proposed, and that are not delivered here yet.
 #[derive(Default)]
@@ -52,14 +53,14 @@ impl PendingPackets {
     }
 
     pub(in crate::adapter) fn begin(&self, target: Target) -> u64 {
-        let mut packets = self.lock();
+        let mut packets = self.packets.locked();
         let number = packets.order.begin(target);
         self.count.store(packets.order.packet_count(), Ordering::Release);
         number
     }
 
     pub(in crate::adapter) fn end(&self, local: &Local, number: u64) {
-        let mut packets = self.lock();
+        let mut packets = self.packets.locked();
         let guards = queue_acks(packets.order.end(number, |id| self.socket_rooms(local, id)));
         self.count.store(packets.order.packet_count(), Ordering::Release);
         drop(packets);
@@ -84,7 +85,7 @@ impl PendingPackets {
         guard: impl Any + Send,
     ) -> bool {
         if self.count.load(Ordering::Acquire) > 0 {
-            let mut packets = self.lock();
+            let mut packets = self.packets.locked();
             let rooms = self.socket_rooms(local, &recipient.id);
             if let Some(number) = packets.order.packet_to_await(&recipient.id, &rooms) {
                 let ack = HeldAck { recipient: recipient.clone(), packet, guard: Box::new(guard) };
@@ -107,23 +108,19 @@ impl PendingPackets {
         if self.count.load(Ordering::Acquire) == 0 {
             return None;
         }
-        let mut packets = self.lock();
+        let mut packets = self.packets.locked();
         packets.order.watch_newest(socket, &self.socket_rooms(local, socket))
     }
 
     /// Sends the acks that have waited for too long. Returns false if no ack waits any more.
     pub(in crate::adapter) fn send_late(&self, now: Instant) -> bool {
-        let mut packets = self.lock();
+        let mut packets = self.packets.locked();
         let guards = queue_acks(packets.order.take_late(now));
         packets.has_timeout_task = packets.order.has_waiting_acks();
         let has_timeout_task = packets.has_timeout_task;
         drop(packets);
         drop(guards);
         has_timeout_task
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Packets> {
-        self.packets.lock().expect("nothing panics while it holds the pending packets")
     }
 }
 

@@ -4,7 +4,7 @@
 //! first. A record has no payload, token or `socket.data`, and of the session only the user.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use bytestring::ByteString;
@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::recipient::Recipient;
 use crate::state::{SessionValue, SocketId, USER_KEY};
+use crate::util::lock::Lock as _;
 
 /// Beyond this size, the oldest records are dropped.
 const MAX_BYTES: usize = 4 << 20;
@@ -102,7 +103,7 @@ impl EndedSockets {
             bytes <= MAX_ROOM_BYTES
         });
         let kept = &rooms[..fitting.count()];
-        self.lock().update(namespace, socket, |record| {
+        self.0.locked().update(namespace, socket, |record| {
             record.user = user.cloned().map(Box::new);
             record.rooms = kept.into();
             record.has_more_rooms = kept.len() < rooms.len();
@@ -110,19 +111,14 @@ impl EndedSockets {
     }
 
     pub(crate) fn note_ending(&self, namespace: &str, socket: &Recipient, ending: Ending) {
-        self.lock().update(namespace, socket, |record| _ = record.ending.get_or_insert(ending));
+        self.0.locked().update(namespace, socket, |record| _ = record.ending.get_or_insert(ending));
     }
 
     /// Visits the records, the newest first. Returns the time from which none is missing.
     pub(crate) fn visit(&self, visitor: impl FnMut(&EndedSocket)) -> SystemTime {
-        let records = self.lock();
+        let records = self.0.locked();
         records.queue.iter().rev().for_each(visitor);
         records.complete_since
-    }
-
-    /// Take no other lock under this one.
-    fn lock(&self) -> MutexGuard<'_, Records> {
-        self.0.lock().expect("nothing panics while it holds the ended sockets")
     }
 }
 
@@ -179,7 +175,7 @@ mod tests {
         let mut kept = Vec::new();
         assert!(history.visit(|record| kept.push(record.clone())) > started_at);
         assert!((200..300).contains(&kept.len()));
-        assert_eq!(history.lock().positions.len(), kept.len());
+        assert_eq!(history.0.locked().positions.len(), kept.len());
         assert_eq!(kept[0].ending.as_ref().unwrap().connected_ms, 999);
         assert!(kept.iter().all(|it| it.has_more_rooms && it.user.as_deref() == Some(&7.into())));
         assert!(!format!("{history:?}").contains("private"));

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::outbox::{Outbox, Pushed};
 use crate::protocol::engineio::ServerCause;
+use crate::util::lock::Lock as _;
 
 #[derive(Debug, Default)]
 pub(super) struct PacketHold {
@@ -34,7 +35,7 @@ impl PacketHold {
         if self.is_released.load(Ordering::Acquire) {
             return None;
         }
-        let held = self.held.lock().expect("nothing panics while it holds the packets");
+        let held = self.held.locked();
         (!self.is_released.load(Ordering::Acquire)).then_some(held)
     }
 

@@ -31,6 +31,7 @@ use crate::state::{
     ClaimKey, LogPosition, PacketTexts, RoomAction, SessionKeys, SessionValue, SocketId, Target,
     TargetHash, room_hash,
 };
+use crate::util::lock::Lock as _;
 use ended_sockets::EndedSockets;
 use hashes::LocalHashes;
 use recipient::Recipient;
@@ -82,7 +83,7 @@ impl Local {
     pub fn with_session_keys(mut self, keys: &SessionKeys) -> Self {
         self.keys = keys.clone();
         for shard in &self.shards {
-            lock(shard).keys = keys.clone();
+            shard.locked().keys = keys.clone();
         }
         self
     }
@@ -106,7 +107,7 @@ impl Local {
     }
 
     /// Removes a socket, and returns it if it was here.
-    pub fn remove(&self, id: &SocketId) -> Option<Arc<Recipient>> {
+    pub(crate) fn remove(&self, id: &SocketId) -> Option<Arc<Recipient>> {
         let mut shard = self.shard(id);
         self.take_out(&mut shard, id)
     }
@@ -126,13 +127,13 @@ impl Local {
         if is_same { self.take_out(&mut shard, &recipient.id) } else { None }
     }
 
-    pub fn get(&self, id: &SocketId) -> Option<Arc<Recipient>> {
+    pub(crate) fn get(&self, id: &SocketId) -> Option<Arc<Recipient>> {
         self.shard(id).recipient(id).cloned()
     }
 
     /// The number of sockets.
     pub(super) fn count(&self) -> usize {
-        self.shards.iter().map(|shard| lock(shard).slots.len()).sum()
+        self.shards.iter().map(|shard| shard.locked().slots.len()).sum()
     }
 
     /// The rooms of a socket, without the room of its id. Includes the rooms with a pending join
@@ -164,7 +165,7 @@ impl Local {
         self.shard(id).pending_join(id, room)
     }
 
-    pub fn set_session(&self, id: &SocketId, value: Arc<SessionValue>) {
+    pub(crate) fn set_session(&self, id: &SocketId, value: Arc<SessionValue>) {
         let mut shard = self.shard(id);
         if let Some(slot) = shard.slots.get(id).copied()
             && let Some(socket) = &mut shard.sockets[slot as usize]
@@ -224,7 +225,7 @@ impl Local {
     pub(super) fn watch(&self, watcher: Arc<dyn RoomWatcher>) {
         // All shards are locked together, so that `watcher` counts the existing members and misses
         // no change.
-        let mut shards: Vec<_> = self.shards.iter().map(lock).collect();
+        let mut shards: Vec<_> = self.shards.iter().map(|shard| shard.locked()).collect();
         for shard in &mut shards {
             for socket in shard.sockets.iter().flatten() {
                 watcher.count(&own_room(socket.recipient.id), 1);
@@ -239,7 +240,7 @@ impl Local {
     }
 
     pub(super) fn watchers(&self) -> Vec<Arc<dyn RoomWatcher>> {
-        lock(&self.shards[0]).watchers.clone()
+        self.shards[0].locked().watchers.clone()
     }
 
     pub(super) fn session_keys(&self) -> &SessionKeys {
@@ -259,7 +260,7 @@ impl Local {
     pub(super) fn with_hash(&self, is_meant: impl Fn(TargetHash) -> bool) -> Vec<Arc<Recipient>> {
         let mut found = Vec::new();
         for shard in &self.shards {
-            for socket in lock(shard).sockets.iter().flatten() {
+            for socket in shard.locked().sockets.iter().flatten() {
                 let rooms = socket.rooms.iter().map(|room| &**room);
                 let rooms = rooms.chain([socket.recipient.id.as_str()]).map(room_hash);
                 let entries = socket.session.iter().flat_map(|it| self.keys.entries(&it.object));
@@ -307,7 +308,7 @@ impl Local {
             target.filter.as_ref().filter(|_| target.rooms.is_empty()).map(WantedValues::of);
         let checks = Checks::new(target, plane);
         for shard in &self.shards {
-            lock(shard).visit(&checks, &own_ids, values.as_ref(), &mut |socket| {
+            shard.locked().visit(&checks, &own_ids, values.as_ref(), &mut |socket| {
                 if let Some(packet) = &kept {
                     socket.sent.note_packet(packet);
                 }
@@ -343,7 +344,7 @@ impl Local {
     ) {
         let checks = Checks::new(target, plane);
         for shard in &self.shards {
-            let mut shard = lock(shard);
+            let mut shard = shard.locked();
             // If there is only one part, it is always the last one.
             if parts.len() > 1 {
                 for rooms in parts {
@@ -363,7 +364,7 @@ impl Local {
     }
 
     /// The sockets that match `target`.
-    pub fn matching(&self, target: &Target, plane: Plane) -> Vec<SocketId> {
+    pub(crate) fn matching(&self, target: &Target, plane: Plane) -> Vec<SocketId> {
         let mut matching = Vec::new();
         self.visit(target, plane, |recipient| matching.push(recipient.id));
         matching
@@ -371,12 +372,8 @@ impl Local {
 
     fn shard(&self, id: &SocketId) -> MutexGuard<'_, Shard> {
         let hash = self.hasher.hash_one(id) as usize;
-        lock(&self.shards[hash & (self.shards.len() - 1)])
+        self.shards[hash & (self.shards.len() - 1)].locked()
     }
-}
-
-fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
-    shard.lock().expect("nothing panics while it holds a shard")
 }
 
 /// The socket whose own room this may be.

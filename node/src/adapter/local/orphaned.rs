@@ -10,9 +10,10 @@ use std::sync::atomic::Ordering;
 
 use bytestring::ByteString;
 
+use super::Local;
 use super::recipient::Recipient;
-use super::{Local, lock};
 use crate::state::{ClaimKey, LogPosition, RoomAction, SessionValue, SocketId};
+use crate::util::lock::Lock as _;
 
 impl Local {
     /// Marks all sockets as orphaned, so that replicated packets skip them. The sockets have
@@ -20,7 +21,7 @@ impl Local {
     /// earlier position.
     pub(in crate::adapter) fn orphan_all(&self, position: LogPosition) {
         for shard in &self.shards {
-            let mut shard = lock(shard);
+            let mut shard = shard.locked();
             let before = shard.orphaned.len();
             for slot in shard.slots.values().copied().collect::<Vec<_>>() {
                 shard.orphaned.entry(slot).or_insert(position);
@@ -37,7 +38,7 @@ impl Local {
     pub(in crate::adapter) fn orphaned(&self) -> Vec<(Arc<Recipient>, LogPosition)> {
         let mut orphaned = Vec::new();
         for shard in &self.shards {
-            let shard = lock(shard);
+            let shard = shard.locked();
             orphaned.extend(shard.orphaned.iter().filter_map(|(slot, position)| {
                 let socket = shard.sockets[*slot as usize].as_ref()?;
                 Some((socket.recipient.clone(), *position))

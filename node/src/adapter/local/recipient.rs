@@ -13,6 +13,7 @@ use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::outbox::{Outbox, Pushed};
 use crate::protocol::socketio::Payload;
 use crate::state::{ClaimKey, NO_CLAIM, SessionId, SocketId};
+use crate::util::lock::Lock as _;
 use crate::util::metrics;
 
 /// The `SocketInner` of `server/` for a socket. The adapter calls its methods. Other code gets it
@@ -126,7 +127,7 @@ impl Recipient {
     }
 
     /// The `SocketInner` of `server/`, while it exists.
-    pub fn handler(&self) -> Option<Arc<dyn SocketHandler>> {
+    pub(crate) fn handler(&self) -> Option<Arc<dyn SocketHandler>> {
         self.handler.get()?.upgrade()
     }
 
@@ -214,7 +215,7 @@ impl Recipient {
 
     /// `None` unless the client gets a notice. Take only the outbox's lock under this one.
     pub(in crate::adapter) fn deferred_events(&self) -> Option<MutexGuard<'_, DeferredEvents>> {
-        Some(self.deferred.as_ref()?.lock().expect("nothing panics while it defers events"))
+        Some(self.deferred.as_ref()?.locked())
     }
 
     /// Waits while another thread queues the notice and the missed packets, so that no ack
@@ -292,6 +293,6 @@ impl Recipient {
     }
 
     pub(in crate::adapter) fn pending_acks(&self) -> MutexGuard<'_, PendingAcks> {
-        self.pending_acks.lock().expect("nothing panics while it holds the pending acks")
+        self.pending_acks.locked()
     }
 }

@@ -14,6 +14,7 @@ use tracing::{error, warn};
 
 use super::room_membership::Plane;
 use crate::state::{Namespace, SocketId};
+use crate::util::lock::Lock as _;
 
 /// An event of the official in-memory adapter. It covers only sockets of this node, and includes
 /// the room of each socket's own id.
@@ -106,10 +107,6 @@ impl RoomEventWatcher {
         let watcher = Self { counts: Mutex::new(counts), plane };
         (Arc::new(watcher), run_listener(namespace, events, listener, caught_up))
     }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, MemberCounts> {
-        self.counts.lock().expect("nothing panics while it holds the counts")
-    }
 }
 
 impl RoomWatcher for RoomEventWatcher {
@@ -119,12 +116,12 @@ impl RoomWatcher for RoomEventWatcher {
 
     fn count(&self, room: &ByteString, members: usize) {
         if members > 0 {
-            *self.lock().members.entry(room.clone()).or_default() += members;
+            *self.counts.locked().members.entry(room.clone()).or_default() += members;
         }
     }
 
     fn joined(&self, room: &ByteString, socket: SocketId) {
-        let mut counts = self.lock();
+        let mut counts = self.counts.locked();
         let members = counts.members.entry(room.clone()).or_default();
         *members += 1;
         if *members == 1 {
@@ -134,7 +131,7 @@ impl RoomWatcher for RoomEventWatcher {
     }
 
     fn left(&self, room: &ByteString, socket: SocketId) {
-        let mut counts = self.lock();
+        let mut counts = self.counts.locked();
         counts.send(RoomEvent::Left { room: room.clone(), socket });
         let Some(members) = counts.members.get_mut(room) else { return };
         *members -= 1;

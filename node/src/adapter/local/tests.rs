@@ -43,7 +43,7 @@ fn filters_find_their_sockets_with_more_keys_than_get_an_index() {
         let filter = json!({"team": "red", format!("key {number}"): true}).try_into().ok();
         assert_eq!(met(&local, &Target { filter, ..to(&[]) }, Plane::Replicated), [socket.id]);
     }
-    assert_eq!(lock(&local.shards[0]).values.sizes(), (64, 200 + 63));
+    assert_eq!(local.shards[0].locked().values.sizes(), (64, 200 + 63));
 }
 
 #[test]
@@ -334,8 +334,8 @@ proptest! {
             local.remove(&recipient.id);
         }
         for shard in &local.shards {
-            prop_assert!(lock(shard).rooms.is_empty(), "a room is left behind");
-            prop_assert!(lock(shard).values.sizes().1 == 0, "a session is left behind");
+            prop_assert!(shard.locked().rooms.is_empty(), "a room is left behind");
+            prop_assert!(shard.locked().values.sizes().1 == 0, "a session is left behind");
         }
     }
 }

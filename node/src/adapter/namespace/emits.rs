@@ -65,7 +65,7 @@ impl Adapter {
     }
 
     /// Sends an event that each recipient answers with an ack.
-    pub fn emit_with_ack(
+    pub(crate) fn emit_with_ack(
         self: &Arc<Self>,
         target: Target,
         payload: Payload,
@@ -80,7 +80,7 @@ impl Adapter {
     }
 
     /// Passes a client's ack to the node that waits for it.
-    pub fn handle_ack(&self, recipient: &Recipient, id: u64, payload: Payload) {
+    pub(crate) fn handle_ack(&self, recipient: &Recipient, id: u64, payload: Payload) {
         self.cluster.observer.tell(|observer| {
             let activity = Activity::ClientAck(id, &payload);
             observer.handle_activity(Some(&self.name), recipient.id, activity);

@@ -54,7 +54,7 @@ pub(in crate::adapter) struct Outgoing<'a> {
 
 impl Adapter {
     /// Lets `projector` replace the packets to all rooms whose names begin with `prefix`.
-    pub fn project(&self, prefix: &str, projector: Arc<dyn Projector>) {
+    pub(crate) fn project(&self, prefix: &str, projector: Arc<dyn Projector>) {
         let projection =
             Arc::new(Projection { prefix: prefix.into(), projector, members: Mutex::default() });
         self.local.watch(projection.clone());

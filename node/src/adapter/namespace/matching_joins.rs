@@ -4,9 +4,10 @@
 //! also leaves those that a pending join may give it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use crate::state::{Rooms, SocketId, Target};
+use crate::util::lock::Lock as _;
 
 /// The pending joins, in the order of their calls. The queue of proposals limits their number.
 #[derive(Default)]
@@ -26,18 +27,14 @@ impl MatchingJoins {
     pub(super) fn begin(self: &Arc<Self>, target: &Target, rooms: &Rooms) -> MatchingJoinGuard {
         let selected = target.rooms.iter().cloned().collect();
         let join = MatchingJoin { selected, joined: rooms.clone() };
-        let mut joins = self.lock();
+        let mut joins = self.0.locked();
         let number = joins.last_key_value().map_or(0, |(last, _)| last + 1);
         joins.insert(number, join);
         MatchingJoinGuard(self.clone(), number)
     }
 
     pub(super) fn pending(&self) -> Vec<MatchingJoin> {
-        self.lock().values().cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, MatchingJoin>> {
-        self.0.lock().expect("nothing panics while it holds the pending joins")
+        self.0.locked().values().cloned().collect()
     }
 }
 
@@ -55,6 +52,6 @@ impl MatchingJoin {
 
 impl Drop for MatchingJoinGuard {
     fn drop(&mut self) {
-        self.0.lock().remove(&self.1);
+        self.0.0.locked().remove(&self.1);
     }
 }

@@ -48,6 +48,7 @@ use crate::protocol::socketio::Payload;
 use crate::protocol::socketio::codec::Kind;
 use crate::raft::{Receipt, UnhandledBatches};
 use crate::state::{Change, Namespace, NodeId, SocketId, State, Target};
+use crate::util::lock::Lock as _;
 use matching_joins::MatchingJoins;
 
 type LastRoomsListener = Box<dyn Fn(SocketId, Vec<ByteString>) + Send + Sync>;
@@ -138,24 +139,24 @@ impl Adapter {
         })
     }
 
-    pub fn name(&self) -> &Namespace {
+    pub(crate) fn name(&self) -> &Namespace {
         &self.name
     }
 
-    pub fn view(&self) -> Arc<State> {
+    pub(crate) fn view(&self) -> Arc<State> {
         self.cluster.view()
     }
 
-    pub fn cluster(&self) -> &Arc<Cluster> {
+    pub(crate) fn cluster(&self) -> &Arc<Cluster> {
         &self.cluster
     }
 
-    pub fn encoder(&self) -> &Encoder {
+    pub(crate) fn encoder(&self) -> &Encoder {
         self.cluster.encoder()
     }
 
     /// The settings of the namespace's recovery, if it has one.
-    pub fn recovery(&self) -> Option<&RecoveryConfig> {
+    pub(crate) fn recovery(&self) -> Option<&RecoveryConfig> {
         self.recovery.as_ref().map(|recovery| &recovery.config)
     }
 
@@ -226,7 +227,7 @@ impl Adapter {
         self.last_rooms_listener.get_or_init(|| Box::new(listener));
     }
 
-    pub fn node_id(&self) -> NodeId {
+    pub(crate) fn node_id(&self) -> NodeId {
         self.cluster.raft.node_id()
     }
 
@@ -252,7 +253,7 @@ impl Adapter {
 
     /// To be held while acting on a committed change or packet.
     pub(super) fn delivery_lock(&self) -> MutexGuard<'_, ()> {
-        self.delivery_lock.lock().expect("nothing panics during a delivery")
+        self.delivery_lock.locked()
     }
 
     pub(super) fn stamper(&self) -> Stamper<'_> {
@@ -291,7 +292,7 @@ impl Adapter {
     }
 
     pub(super) fn connecting(&self) -> MutexGuard<'_, ConnectingMap> {
-        self.connecting.lock().expect("nothing panics while it holds the connecting sockets")
+        self.connecting.locked()
     }
 }
 

@@ -90,6 +90,7 @@ impl Adapter {
     /// With [`DeliveryMode::Direct`] and without recovery, the CONNECT may be queued at once. For
     /// this, the socket must have no rooms and no session by which other nodes could select it,
     /// and the proposal queue must accept the change.
+    #[cfg(feature = "planted-bugs")]
     pub fn connect(&self, recipient: Arc<Recipient>, session: SessionId, rooms: Rooms) -> Receipt {
         let session = ConnectSession { id: session, keep: None, is_written: false };
         self.connect_with_session(recipient, session, rooms)
@@ -97,6 +98,7 @@ impl Adapter {
 
     /// The same as [`connect`](Self::connect), for a session that is to be created or that has a
     /// pending write.
+    #[cfg(feature = "planted-bugs")]
     pub(crate) fn connect_with_session(
         &self,
         recipient: Arc<Recipient>,
@@ -259,7 +261,7 @@ impl Adapter {
     }
 
     /// Proposes deferred `SocketUp` changes now, instead of waiting for other changes.
-    pub fn flush(&self) {
+    pub(crate) fn flush(&self) {
         if self.accepts_early() {
             self.cluster.raft.proposals().flush();
         }

@@ -10,12 +10,13 @@ use crate::adapter::acks::ack_collectors::AnswersFuture;
 use crate::adapter::cluster::Cluster;
 use crate::adapter::peers::{Message, Question};
 use crate::state::{Namespace, NodeId};
+use crate::util::lock::Lock as _;
 
 impl Cluster {
     /// The questions of other nodes, for the server part to answer. Returns `None` after the first
     /// call.
     pub(crate) fn questions(&self) -> Option<mpsc::Receiver<InboundQuestion>> {
-        self.questions.receiver.lock().expect("nothing panics while it holds the receiver").take()
+        self.questions.receiver.locked().take()
     }
 
     pub(in crate::adapter) fn handle_question(

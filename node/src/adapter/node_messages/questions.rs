@@ -24,7 +24,7 @@ pub(crate) struct InboundQuestion {
 
 /// Sends the answer to a question. If it is dropped unused, the asking node is told that there is
 /// no answer, so that it does not wait for its timeout.
-pub struct Reply {
+pub(crate) struct Reply {
     pub(in crate::adapter) peers: Peers,
     pub(in crate::adapter) to: NodeId,
     pub(in crate::adapter) request: Option<u64>,
@@ -34,11 +34,11 @@ pub struct Reply {
 
 impl Reply {
     /// Whether the asking node waits for an answer.
-    pub fn is_wanted(&self) -> bool {
+    pub(crate) fn is_wanted(&self) -> bool {
         self.request.is_some()
     }
 
-    pub fn send(mut self, payload: Payload) {
+    pub(crate) fn send(mut self, payload: Payload) {
         self.answer(Some(payload));
     }
 

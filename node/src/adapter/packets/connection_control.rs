@@ -3,13 +3,14 @@
 //! They are part of the [`Outbox`], because all these tasks share the outbox already.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::outbox::Outbox;
 use crate::protocol::engineio::TransportKind;
+use crate::util::lock::Lock as _;
 
 #[derive(Debug, Default)]
 pub(super) struct ConnectionControl {
@@ -190,7 +191,7 @@ impl Outbox {
     }
 
     fn pauses(&self) -> MutexGuard<'_, Option<Box<Pauses>>> {
-        self.control.pauses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.control.pauses.locked_despite_panics()
     }
 
     pub(crate) fn is_input_held(&self) -> bool {
@@ -232,7 +233,7 @@ impl Outbox {
     }
 
     /// The current transport of the connection.
-    pub fn transport(&self) -> TransportKind {
+    pub(crate) fn transport(&self) -> TransportKind {
         match self.control.is_websocket.load(Ordering::Relaxed) {
             true => TransportKind::WebSocket,
             false => TransportKind::Polling,

@@ -43,7 +43,7 @@ impl Encoded {
     }
 
     /// A Socket.IO packet whose JSON is the concatenation of `json`.
-    pub fn pieces(
+    pub(crate) fn pieces(
         kind: Kind,
         namespace: &str,
         id: Option<u64>,
@@ -74,7 +74,7 @@ impl Encoded {
     }
 
     /// Engine.IO messages, such as those that a custom parser creates for a packet.
-    pub fn messages(messages: &[Message]) -> Arc<Self> {
+    pub(crate) fn messages(messages: &[Message]) -> Arc<Self> {
         let mut frames = Vec::new();
         for message in messages {
             match message {
@@ -103,7 +103,7 @@ impl Encoded {
     }
 
     /// One WebSocket control frame of at most 125 bytes. Long-polling bodies do not contain it.
-    pub fn control(kind: Control, content: &[u8]) -> Arc<Self> {
+    pub(crate) fn control(kind: Control, content: &[u8]) -> Arc<Self> {
         let mut frames = Vec::with_capacity(frame_len(content.len()));
         write_frame_header(OpCode::Control(kind), content.len(), &mut frames);
         frames.extend_from_slice(content);
@@ -165,7 +165,7 @@ impl Encoded {
 
     /// How long ago the packet was encoded, for the metric of the delivery delay. `None` for a
     /// replay.
-    pub fn delay(&self, now: Instant) -> Option<Duration> {
+    pub(crate) fn delay(&self, now: Instant) -> Option<Duration> {
         self.encoded_at.map(|encoded_at| now.duration_since(encoded_at))
     }
 
@@ -212,7 +212,7 @@ impl Encoded {
     }
 
     /// The packets for a long-polling body, separated by `\x1e` (Engine.IO v4, "Payload").
-    pub fn polling(&self) -> &[u8] {
+    pub(crate) fn polling(&self) -> &[u8] {
         self.polling.get_or_init(|| polling_form(&self.frames).into_boxed_slice())
     }
 }

@@ -19,11 +19,11 @@ use crate::protocol::socketio::{Decoder, OutgoingPacket, Parser, Payload};
 pub struct Encoder(Option<Arc<dyn Parser>>);
 
 impl Encoder {
-    pub fn new(parser: Option<Arc<dyn Parser>>) -> Self {
+    pub(crate) fn new(parser: Option<Arc<dyn Parser>>) -> Self {
         Self(parser)
     }
 
-    pub fn packet(
+    pub(crate) fn packet(
         &self,
         kind: Kind,
         namespace: &str,
@@ -34,7 +34,7 @@ impl Encoder {
     }
 
     /// A packet whose JSON is the concatenation of `json`.
-    pub fn pieces(
+    pub(crate) fn pieces(
         &self,
         kind: Kind,
         namespace: &str,
@@ -51,7 +51,7 @@ impl Encoder {
     }
 
     /// The decoder for a new connection, if the server has a custom parser.
-    pub fn decoder(&self) -> Option<Box<dyn Decoder>> {
+    pub(crate) fn decoder(&self) -> Option<Box<dyn Decoder>> {
         self.0.as_ref().map(|parser| parser.decoder())
     }
 }

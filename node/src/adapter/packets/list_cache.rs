@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use super::encoded::Encoded;
 use crate::protocol::socketio::Payload;
 use crate::state::RoomKey;
+use crate::util::lock::Lock as _;
 
 /// At this size the cache is emptied.
 const MAX_BYTES: usize = 8 << 20;
@@ -37,7 +38,7 @@ impl ListCache {
         room: RoomKey,
         encode: impl FnOnce(&RoomKey) -> EncodedList,
     ) -> EncodedList {
-        let mut lists = self.0.lock().expect("nothing panics while it encodes a list");
+        let mut lists = self.0.locked();
         if lists.version != version || lists.bytes >= MAX_BYTES {
             *lists = CachedLists { version, ..CachedLists::default() };
         }

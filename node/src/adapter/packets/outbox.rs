@@ -19,6 +19,7 @@ use super::connection_control::ConnectionControl;
 use super::encoded::Encoded;
 use super::packet_charge::{self, FREE_PACKETS, default_max_packets};
 use crate::protocol::engineio::{CloseReason, Revision, ServerCause};
+use crate::util::lock::Lock as _;
 use crate::util::metrics;
 
 /// How much may wait for one client, and what happens beyond that.
@@ -171,7 +172,7 @@ impl Outbox {
     }
 
     /// An outbox for a client with this revision of Engine.IO.
-    pub fn for_revision(revision: Revision, limits: OutboxLimits) -> Self {
+    pub(crate) fn for_revision(revision: Revision, limits: OutboxLimits) -> Self {
         let inner = OutboxQueue {
             queue: VecDeque::new(),
             bytes: 0,
@@ -198,14 +199,14 @@ impl Outbox {
     }
 
     /// The client's revision of Engine.IO. A few packets differ for revision 3.
-    pub fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> Revision {
         self.revision
     }
 
     /// Queues a packet that other clients may get too. Wakes the connection's task if the outbox
     /// was empty.
     pub fn push(&self, packet: Arc<Encoded>) -> Pushed {
-        let mut inner = self.lock();
+        let mut inner = self.inner.locked();
         inner.is_shared = true;
         self.queue(inner, packet)
     }
@@ -213,7 +214,7 @@ impl Outbox {
     /// Queues a packet for this client alone, such as an ack. The connection's task writes it at
     /// once, without yielding to tasks that may push more.
     pub(crate) fn push_own(&self, packet: Arc<Encoded>) -> Pushed {
-        self.queue(self.lock(), packet)
+        self.queue(self.inner.locked(), packet)
     }
 
     /// Queues a packet for this client alone, and [wakes](Self::nudge) the connection's task.
@@ -251,7 +252,7 @@ impl Outbox {
 
     /// Queues a volatile packet if the client can take it now. Otherwise drops it.
     pub fn push_volatile(&self, packet: Arc<Encoded>) -> Pushed {
-        let mut inner = self.lock();
+        let mut inner = self.inner.locked();
         if !inner.writable {
             metrics::DROPS_VOLATILE.add(1);
             return Pushed::Dropped;
@@ -273,7 +274,7 @@ impl Outbox {
     /// Like [`close`](Self::close), with the cause for the log. A later cause that is not planned
     /// still stops a planned close from waiting for the client.
     pub(crate) fn close_because(&self, cause: ServerCause) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.locked();
         if !inner.is_abrupt {
             inner.closing.get_or_insert(cause);
             inner.is_abrupt = !cause.is_planned();
@@ -283,14 +284,14 @@ impl Outbox {
     }
 
     pub(crate) fn is_closed_abruptly(&self) -> bool {
-        self.lock().is_abrupt
+        self.inner.locked().is_abrupt
     }
 
     /// Closes the connection and drops its queued packets, because all outboxes together are too
     /// large. A connection that is closing already keeps its reason, but gives up its last
     /// packets.
     pub(crate) fn close_slow_consumer(&self) {
-        close_slow_consumer(self.lock(), ServerCause::TotalOutboxBytes);
+        close_slow_consumer(self.inner.locked(), ServerCause::TotalOutboxBytes);
         self.signal_drain();
     }
 
@@ -298,7 +299,7 @@ impl Outbox {
     /// task may call this.
     pub(crate) async fn until_discarded<T>(&self, flush: impl Future<Output = T>) -> Option<T> {
         let discarded = poll_fn(|context| {
-            let mut inner = self.lock();
+            let mut inner = self.inner.locked();
             inner.watch(context);
             if inner.is_discarded { Poll::Ready(()) } else { Poll::Pending }
         });
@@ -312,7 +313,7 @@ impl Outbox {
     /// Wakes the connection's task although nothing was queued, for example because the
     /// [phase](crate::adapter::Phase) of a socket has changed.
     pub fn nudge(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.locked();
         inner.nudged = true;
         wake(inner);
     }
@@ -322,7 +323,7 @@ impl Outbox {
     ///
     /// Only the connection's task may call this: the outbox wakes only the task that polled last.
     pub fn poll_pending(&self, context: &Context<'_>) -> Poll<bool> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.locked();
         // The task calls `poll_pending` only after it has written what it took. Until then, it
         // calls `poll_nudge`.
         self.set_taken(&mut inner, OutboxSize::default());
@@ -338,7 +339,7 @@ impl Outbox {
     /// connection's task uses this while its transport accepts no bytes. Otherwise the same as
     /// [`poll_pending`](Self::poll_pending).
     pub(crate) fn poll_nudge(&self, context: &Context<'_>) -> Poll<()> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.locked();
         if inner.closing.is_some() || inner.nudged {
             inner.nudged = false;
             return Poll::Ready(());
@@ -349,7 +350,7 @@ impl Outbox {
 
     /// Like [`poll_nudge`](Self::poll_nudge), but a planned close does not make it ready.
     pub(crate) fn poll_nudge_while_closing(&self, context: &Context<'_>) -> Poll<()> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.locked();
         if std::mem::take(&mut inner.nudged) || inner.is_abrupt {
             return Poll::Ready(());
         }
@@ -361,7 +362,7 @@ impl Outbox {
     /// so that an ack from its own handlers does not schedule it again. No packet is missed,
     /// because the task polls the outbox before it sleeps.
     pub(crate) fn unwatch(&self) {
-        self.lock().waker = None;
+        self.inner.locked().waker = None;
     }
 
     /// Swaps the queued packets with `pending`, which must be empty, and returns their size in
@@ -369,7 +370,7 @@ impl Outbox {
     /// [`poll_pending`](Self::poll_pending), [`mark_stalled`](Self::mark_stalled) or
     /// [`mark_writable`](Self::mark_writable).
     pub fn take_pending(&self, pending: &mut VecDeque<Arc<Encoded>>) -> usize {
-        let mut inner = self.lock();
+        let mut inner = self.inner.locked();
         std::mem::swap(&mut inner.queue, pending);
         let bytes = std::mem::take(&mut inner.bytes);
         inner.is_shared = false;
@@ -384,17 +385,17 @@ impl Outbox {
     }
 
     pub(crate) fn close_cause(&self) -> Option<ServerCause> {
-        self.lock().closing
+        self.inner.locked().closing
     }
 
     /// Whether the client accepts bytes now, so that a volatile packet would be queued.
     pub fn is_writable(&self) -> bool {
-        self.lock().writable
+        self.inner.locked().writable
     }
 
     /// Sets whether the client accepts bytes now. Packets that were taken count as written.
     pub(crate) fn mark_writable(&self, writable: bool) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.locked();
         inner.writable = writable;
         self.set_taken(&mut inner, OutboxSize::default());
     }
@@ -402,7 +403,7 @@ impl Outbox {
     /// The stream accepts no more bytes for now. `left` is the part of the taken packets that is
     /// not written yet.
     pub(crate) fn mark_stalled(&self, left: OutboxSize) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.locked();
         inner.writable = false;
         self.set_taken(&mut inner, left);
     }
@@ -462,16 +463,12 @@ impl Outbox {
 
     /// The number of packets that the connection's task has not taken yet.
     pub(crate) fn queued_packets(&self) -> usize {
-        self.lock().queue.len()
+        self.inner.locked().queue.len()
     }
 
     /// How much waits for the client.
-    pub fn size(&self) -> OutboxSize {
-        self.lock().size()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, OutboxQueue> {
-        self.inner.lock().expect("nothing panics while it holds the outbox")
+    pub(crate) fn size(&self) -> OutboxSize {
+        self.inner.locked().size()
     }
 }
 

@@ -12,6 +12,7 @@ use hashbrown::HashMap;
 use crate::adapter::local::room_events::RoomWatcher;
 use crate::protocol::socketio::Payload;
 use crate::state::{Rooms, SocketId};
+use crate::util::lock::Lock as _;
 
 /// Replaces packets to certain rooms by *parts*, each of them for the members of other rooms.
 ///
@@ -55,7 +56,7 @@ pub(in crate::adapter) struct Projection {
 
 impl Projection {
     fn members(&self) -> MutexGuard<'_, HashMap<ByteString, usize, FixedState>> {
-        self.members.lock().expect("nothing panics while it counts members")
+        self.members.locked()
     }
 }
 

@@ -38,6 +38,7 @@ pub(crate) use self::tunnel::{StopNotifier, Tunnel};
 pub(crate) use self::tunnels::Accepted;
 pub(crate) use self::tunnels::{OpenError, Tunnels};
 use crate::state::{Incarnation, NodeId};
+use crate::util::lock::Lock as _;
 use crate::util::metrics;
 use crate::util::net::{Dialer, Progress};
 
@@ -216,7 +217,7 @@ impl Peers {
         name_of: impl Fn(NodeId) -> Option<&'a str>,
     ) {
         let inner = &self.0;
-        let _guard = inner.changing.lock().expect("nothing panics while it replaces the links");
+        let _guard = inner.changing.locked();
         let old = inner.links.load_full();
         let mut links = BTreeMap::new();
         for member in members.iter().filter(|member| member.node != inner.me.node) {

@@ -7,6 +7,7 @@ use tokio::sync::Notify;
 
 use super::peer_message::Message;
 use super::{PeersConfig, SendError};
+use crate::util::lock::Lock as _;
 
 /// A frame takes no more messages once it has this size. So it can exceed the size by less than
 /// its last message.
@@ -44,7 +45,7 @@ impl PeerQueue {
     }
 
     pub(super) fn push(&self, message: Message) -> Result<(), SendError> {
-        let inner = self.lock();
+        let inner = self.inner.locked();
         if message.is_volatile() && inner.reader.is_none() {
             return Err(SendError::Down);
         }
@@ -53,7 +54,7 @@ impl PeerQueue {
 
     /// Refuses the message without a stream, and while a whole frame is waiting.
     pub(super) fn push_optional(&self, message: Message) -> bool {
-        let inner = self.lock();
+        let inner = self.inner.locked();
         inner.reader.is_some() && inner.bytes < MAX_FRAME_BYTES && self.add(inner, message).is_ok()
     }
 
@@ -79,7 +80,7 @@ impl PeerQueue {
 
     /// Registers a new stream as the only reader, and returns its number.
     pub(super) fn open(&self) -> u64 {
-        let mut inner = self.lock();
+        let mut inner = self.inner.locked();
         inner.streams += 1;
         inner.reader = Some(inner.streams);
         inner.streams
@@ -87,7 +88,7 @@ impl PeerQueue {
 
     /// No stream gets messages until the next [`open`](Self::open).
     pub(super) fn close(&self) {
-        self.lock().reader = None;
+        self.inner.locked().reader = None;
         self.filled.notify_waiters();
     }
 
@@ -112,7 +113,7 @@ impl PeerQueue {
     }
 
     fn try_take(&self, stream: u64) -> Option<Vec<Message>> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.locked();
         if inner.reader != Some(stream) {
             return None;
         }
@@ -132,19 +133,15 @@ impl PeerQueue {
     }
 
     pub(super) fn reader(&self) -> Option<u64> {
-        self.lock().reader
+        self.inner.locked().reader
     }
 
     pub(super) fn take_added_bytes(&self) -> usize {
-        std::mem::take(&mut self.lock().added_bytes)
+        std::mem::take(&mut self.inner.locked().added_bytes)
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.lock().bytes
-    }
-
-    fn lock(&self) -> MutexGuard<'_, QueuedMessages> {
-        self.inner.lock().expect("nothing panics while it holds a peer's queue")
+        self.inner.locked().bytes
     }
 }
 

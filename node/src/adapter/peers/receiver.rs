@@ -1,7 +1,7 @@
 //! Receives messages: reads one stream from each peer into a common queue.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use flotilla_proto::peers as proto;
@@ -18,6 +18,7 @@ use super::peer_message::{Inbound, Message};
 use super::wire::message_from_wire;
 use super::{LocalNode, PeersShared, VERSION};
 use crate::state::{Incarnation, NodeId};
+use crate::util::lock::Lock as _;
 use crate::util::metrics;
 use crate::util::net::Progress;
 
@@ -141,7 +142,7 @@ impl IncomingStreams {
         incarnation: Incarnation,
         shutdown: &CancellationToken,
     ) -> Result<IncomingStream, Status> {
-        let mut streams = self.lock();
+        let mut streams = self.0.locked();
         let current = shutdown.child_token();
         let stream = match streams.get(&from) {
             Some(newer) if newer.incarnation > incarnation => {
@@ -163,14 +164,10 @@ impl IncomingStreams {
     }
 
     fn close(&self, from: NodeId, ended: &IncomingStream) {
-        let mut streams = self.lock();
+        let mut streams = self.0.locked();
         if streams.get(&from).is_some_and(|stream| stream.number == ended.number) {
             streams.remove(&from);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, IncomingStream>> {
-        self.0.lock().expect("nothing panics while it holds the streams")
     }
 }
 

@@ -72,8 +72,11 @@ impl Node {
             Peers::new(config, node, network.dialer(), tasks.clone(), shutdown.clone());
         peers.register(cluster, incarnation);
         let routes = Routes::new(peers.service());
-        let served =
-            net::serve(net::tcp_incoming(listener), routes, shutdown.clone().cancelled_owned());
+        let served = net::serve(
+            net::incoming_with_tls(listener, None),
+            routes,
+            shutdown.clone().cancelled_owned(),
+        );
         tasks.spawn(async move { served.await.unwrap() });
         Self { peers, inbound, tasks, shutdown }
     }
@@ -318,8 +321,10 @@ async fn link_to_another_cluster_sends_no_messages() {
     link.send(numbered(0)).unwrap();
     let queued = link.queue_bytes();
 
-    let refused =
-        link.run_stream(&me, network.dialer().channel("node2:1").unwrap()).await.unwrap_err();
+    let refused = link
+        .run_stream(&me, network.dialer().watched_channel("node2:1", Default::default()).unwrap())
+        .await
+        .unwrap_err();
     assert_eq!(refused.message(), "the call is for cluster 193, not 194");
     assert!(!link.is_up());
     assert_eq!(link.queue_bytes(), queued);
@@ -424,7 +429,7 @@ type Replies = tonic::Streaming<proto::Nothing>;
 async fn talk(network: &Network, hello: proto::Hello) -> Result<Replies, Status> {
     let frames = stream::iter([opening(hello)]);
     let frames = futures_util::StreamExt::chain(frames, stream::pending());
-    let channel = network.dialer().channel("node2:1").unwrap();
+    let channel = network.dialer().watched_channel("node2:1", Default::default()).unwrap();
     Ok(PeersClient::new(channel).talk(frames).await?.into_inner())
 }
 
@@ -434,7 +439,7 @@ async fn call(
     network: &Network,
     frames: Vec<proto::Frame>,
 ) -> Result<Result<Option<proto::Nothing>, Status>, Status> {
-    let channel = network.dialer().channel("node2:1").unwrap();
+    let channel = network.dialer().watched_channel("node2:1", Default::default()).unwrap();
     let answer = PeersClient::new(channel).talk(stream::iter(frames)).await?;
     Ok(timeout(WAIT_TIMEOUT, answer.into_inner().message()).await.expect("the stream ends"))
 }

@@ -29,6 +29,7 @@ use super::tunnel::{ByteCounters, OpenGuard, Tunnel};
 use super::{Member, Peers};
 use crate::protocol::engineio::Sid;
 use crate::state::NodeId;
+use crate::util::lock::Lock as _;
 use crate::util::metrics;
 use crate::util::net::Patience;
 
@@ -144,7 +145,7 @@ impl Tunnels {
     fn channel(&self, owner: &Member, ended: &CancellationToken) -> Result<Channel, OpenError> {
         let peers = &self.0.peers.0;
         let links = peers.links.load();
-        let mut channels = self.0.channels.lock().expect("no code panics under this lock");
+        let mut channels = self.0.channels.locked();
         if let Some((known, channel)) = channels.get(&owner.node)
             && known == owner
         {
@@ -152,7 +153,7 @@ impl Tunnels {
         }
         let max_silence = self.0.max_silence.unwrap_or_default();
         let patience = Patience { max_silence, peer_ended: ended.clone() };
-        let channel = peers.dialer.patient_relay_channel(&owner.address, patience);
+        let channel = peers.dialer.relay_channel(&owner.address, patience);
         let channel = channel.map_err(|error| OpenError::Unreachable(error.to_string()))?;
         channels.retain(|node, _| links.contains_key(node));
         channels.insert(owner.node, (owner.clone(), channel.clone()));

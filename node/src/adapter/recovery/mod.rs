@@ -62,6 +62,7 @@ use tokio::time::Instant;
 
 use super::local::sent_packets::Progress;
 use crate::state::{LogPosition, RecoveryTerms, Target};
+use crate::util::lock::Lock as _;
 use replay_cache::ReplayCache;
 
 /// Settings for the connection state recovery of a namespace.
@@ -119,7 +120,7 @@ impl Recovery {
     }
 
     pub(super) fn progress(&self, position: LogPosition) -> Progress {
-        let last_inexact = *self.last_inexact.lock().expect("nothing panics under this lock");
+        let last_inexact = *self.last_inexact.locked();
         Progress { position, last_inexact, now: Instant::now(), max_age: self.config.max_age }
     }
 
@@ -132,7 +133,7 @@ impl Recovery {
 
     /// The same, if the packet is known to be inexact.
     pub(super) fn note_inexact(&self, position: LogPosition) {
-        *self.last_inexact.lock().expect("nothing panics under this lock") = position;
+        *self.last_inexact.locked() = position;
     }
 
     pub(super) fn terms(&self) -> RecoveryTerms {
@@ -151,6 +152,6 @@ impl Recovery {
     }
 
     pub(super) fn delivered(&self) -> MutexGuard<'_, LogPosition> {
-        self.delivered.lock().expect("nothing panics while it queues packets")
+        self.delivered.locked()
     }
 }

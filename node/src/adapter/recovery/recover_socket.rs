@@ -76,6 +76,7 @@ impl Adapter {
 
     /// Proposes to recover a socket. When the claim is committed, the delivery task queues the
     /// missed packets and the CONNECT, and moves the socket to [`Phase::Connected`].
+    #[cfg(feature = "planted-bugs")]
     pub fn claim(&self, recipient: Arc<Recipient>, claim: &Claim) -> Receipt {
         self.claim_with(recipient, claim, None)
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::adapter::packets::encoded::Encoded;
 use crate::state::LogPosition;
+use crate::util::lock::Lock as _;
 
 /// The cache is checked at this interval, and cleared if it was not used since the last check.
 const IDLE: Duration = Duration::from_secs(10);
@@ -86,7 +87,7 @@ impl ReplayCache {
     }
 
     fn cached(&self) -> MutexGuard<'_, Cached> {
-        self.cached.lock().expect("nothing panics while it encodes a packet")
+        self.cached.locked()
     }
 }
 

@@ -17,6 +17,7 @@ use crate::protocol::socketio::{Payload, to_payload};
 use crate::server::{
     Ack, ConnectError, Context, Data, EmitError, ExtractError, FromContext, Occasion, Socket,
 };
+use crate::util::lock::Lock as _;
 use crate::util::metrics;
 
 /// The state of a connected client, stored as an extension of its socket.
@@ -29,7 +30,7 @@ struct Connected {
 
 impl Connected {
     fn subscriptions(&self) -> MutexGuard<'_, Subscriptions> {
-        self.subscriptions.lock().expect("nothing panics while it changes subscriptions")
+        self.subscriptions.locked()
     }
 }
 

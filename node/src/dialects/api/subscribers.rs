@@ -24,6 +24,7 @@ use super::query::{Query, Work};
 use super::subscriptions::{EventSubscription, event_of};
 use crate::protocol::socketio::{Payload, to_well_formed};
 use crate::server::{Part, Projector};
+use crate::util::lock::Lock as _;
 use crate::util::metrics;
 
 /// The subscription rooms with members on this node, by event.
@@ -131,7 +132,7 @@ impl Subscribers {
     }
 
     fn events(&self) -> MutexGuard<'_, HashMap<String, EventRooms>> {
-        self.events.lock().expect("nothing panics while it holds the subscribers")
+        self.events.locked()
     }
 }
 

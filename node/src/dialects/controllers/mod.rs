@@ -3,7 +3,7 @@
 //!
 //! The attribute [`controller`] makes a type a [`Controller`]. A [`SocketServer`] binds
 //! controllers to the namespaces of a node.
-//! [`ControllerApplication`](crate::node::application::ControllerApplication) is a node with such a
+//! [`ControllerApplication`](crate::application::ControllerApplication) is a node with such a
 //! server. `docs/dialects/controllers.md` describes this dialect.
 //!
 //! # From LoopBack

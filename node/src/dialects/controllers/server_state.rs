@@ -8,6 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 
 use super::sequence::AnySequence;
+use crate::util::lock::Lock as _;
 
 /// The state that all controllers of a server share. Namespaces hold a reference to it. So it must
 /// not hold a reference to a namespace, or neither would ever be dropped.
@@ -35,7 +36,7 @@ impl ServerState {
     }
 
     pub(super) fn values(&self) -> MutexGuard<'_, ServerValues> {
-        self.values.lock().expect("nothing panics while it holds the registry")
+        self.values.locked()
     }
 }
 

@@ -1,6 +1,6 @@
 //! An HTTP request as a route sees it: its limits, its path parameters and its response.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use super::Routes;
 use super::route_error::{ErrorBody, RouteError};
 use crate::protocol::socketio::Payload;
+use crate::util::lock::Lock as _;
 
 /// Limits for requests that come by HTTP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +86,7 @@ impl HttpCall {
 
     /// Sends the response. Does nothing if there was an earlier one, or if the client has left.
     fn answer(&self, answer: JsonResponse) {
-        let waiting = self.answer.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let waiting = self.answer.locked_despite_panics().take();
         if let Some(waiting) = waiting {
             let _ = waiting.send(answer);
         }

@@ -1,7 +1,7 @@
 //! [`Request`]: one request to a route, made from an event of a socket or from an HTTP request.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use futures_util::FutureExt as _;
 use http::request::Parts;
@@ -23,6 +23,7 @@ use crate::server::{
 use crate::state::SessionId;
 use crate::util::errors::WithCauses;
 use crate::util::limits::WarningLimit;
+use crate::util::lock::Lock as _;
 use crate::util::metrics;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
@@ -299,7 +300,7 @@ impl Request {
 
 /// Takes the value out, so that only the first answer is sent.
 fn take<T>(answer: &Mutex<Option<T>>) -> Option<T> {
-    answer.lock().unwrap_or_else(PoisonError::into_inner).take()
+    answer.locked_despite_panics().take()
 }
 
 fn handshake_headers(socket: &Socket) -> HeaderMap {

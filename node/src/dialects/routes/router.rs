@@ -3,13 +3,14 @@
 use std::collections::HashMap;
 use std::error::Error;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 
 use super::request::Request;
 use super::route_error::{InvalidRoute, RouteError};
+use crate::util::lock::Lock as _;
 
 /// A route behind a common type.
 pub(super) type BoxRoute =
@@ -50,7 +51,7 @@ pub(super) struct RouteMap {
 impl RouteMap {
     /// Adds or replaces a route. Returns `true` if the name is new.
     pub(super) fn insert(&self, name: &str, route: BoxRoute) -> bool {
-        let _guard = self.inserting.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.inserting.locked_despite_panics();
         let mut routes = HashMap::clone(&self.routes.load());
         let is_new = routes.insert(name.into(), route).is_none();
         self.routes.store(Arc::new(routes));

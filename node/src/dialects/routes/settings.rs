@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde_json::Value;
 use tracing::{Level, info};
 
 use crate::transport::Engine;
 use crate::util::errors::write_with_causes;
+use crate::util::lock::Lock as _;
 
 /// Settings of Socket.IO 0.9 that express.io accepts, and what to use instead.
 const REPLACED_SETTINGS: [(&str, &str); 32] = [
@@ -96,30 +97,26 @@ impl fmt::Debug for NotHere {
 pub(super) struct AppSettings(Mutex<BTreeMap<String, Value>>);
 
 impl AppSettings {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Value>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn set(&self, key: &str, value: Value, engine: &Engine) -> Result<(), NotHere> {
         if !apply(key, &value, engine)
             && let Some((_, instead)) = REPLACED_SETTINGS.iter().find(|(known, _)| *known == key)
         {
             return Err(NotHere { key: key.to_owned(), instead });
         }
-        self.lock().insert(key.to_owned(), value);
+        self.0.locked_despite_panics().insert(key.to_owned(), value);
         Ok(())
     }
 
     pub(super) fn get(&self, key: &str) -> Option<Value> {
-        self.lock().get(key).cloned()
+        self.0.locked_despite_panics().get(key).cloned()
     }
 
     pub(super) fn is_enabled(&self, key: &str) -> bool {
-        self.lock().get(key).is_some_and(is_truthy)
+        self.0.locked_despite_panics().get(key).is_some_and(is_truthy)
     }
 
     pub(super) fn is_environment(&self, environment: &str) -> bool {
-        match self.lock().get("env") {
+        match self.0.locked_despite_panics().get("env") {
             Some(current) => current == environment,
             None => environment == "development",
         }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
 
 use serde::Serialize;
@@ -14,6 +14,7 @@ use super::route_error::RouteError;
 use super::router::{BoxRoute, Outcome, boxed, check_name};
 use crate::protocol::socketio::to_payload;
 use crate::server::{Agreed, EmitError, IntoRooms, Operator, Socket};
+use crate::util::lock::Lock as _;
 
 /// The actions for one request.
 ///
@@ -197,7 +198,7 @@ impl SocketRoutes {
         if let Some(routes) = existing() {
             return routes;
         }
-        let _guard = CREATING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = CREATING.locked_despite_panics();
         existing().unwrap_or_else(|| {
             let routes = Arc::new(Self::default());
             socket.set_extension(Arc::downgrade(&routes));
@@ -208,13 +209,12 @@ impl SocketRoutes {
     /// Adds or replaces a route. Returns `true` if the name is new.
     fn insert(&self, name: &str, route: BoxRoute) -> bool {
         // A replaced route is dropped after the lock is free.
-        let replaced =
-            self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name.into(), route);
+        let replaced = self.0.locked_despite_panics().insert(name.into(), route);
         replaced.is_none()
     }
 
     fn find(&self, name: &str) -> Option<BoxRoute> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+        self.0.locked_despite_panics().get(name).cloned()
     }
 }
 

@@ -29,9 +29,10 @@ use crate::gateway::placement::Placement;
 use crate::gateway::planted::GatewayBug;
 use crate::gateway::protocol::{AgentCommand, Frames, Hello, Notice, TICK, VERSION, parse_message};
 use crate::gateway::router::WorkerId;
-use crate::gateway::{AgentEntry, Gateway, lock};
+use crate::gateway::{AgentEntry, Gateway};
 use crate::state::NodeId;
 use crate::util::fairness::yield_to_ready;
+use crate::util::lock::Lock as _;
 use crate::util::metrics::worker_metrics::LINKS_REFUSED;
 use crate::util::ticks::{Ticks, every};
 
@@ -116,7 +117,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
         #[cfg(feature = "planted-bugs")]
         leftovers: Vec::new(),
     };
-    lock(&gateway.agents).insert(agent.link.id, entry);
+    gateway.agents.locked().insert(agent.link.id, entry);
     drop(arrival);
     let report = agent.load.report_load(&agent.link, &agent.incoming, Duration::ZERO);
     agent.publish(Some(report));
@@ -168,7 +169,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
             tokio::join!(stream.close(end), agent.finish(inputs, cause));
         }
     }
-    lock(&gateway.agents).remove(&agent.link.id);
+    gateway.agents.locked().remove(&agent.link.id);
 }
 
 impl Gateway {
@@ -244,7 +245,7 @@ impl WorkerAgent {
             }
             outgoing.queue_frame("welcome", format_args!("{welcome}"));
         }
-        let mut remote = lock(&gateway.remote_workers);
+        let mut remote = gateway.remote_workers.locked();
         let linked = gateway.link_worker(&mut remote, channel, hello.abilities(), names, has_moved);
         drop(remote);
         let (id, wake) = linked.ok_or(StreamEnd::MoveFailed)?;

@@ -2,8 +2,16 @@
 //! the actions of the worker. One task owns it: start at `agent_task.rs`.
 //!
 //! This file takes the routers' batches, and `worker_commands.rs` the worker's frames. The agent's
-//! parts have their own files, and share a `Link`. They keep their decisions in `cores/`, without
-//! I/O.
+//! parts share a `Link`, and keep their decisions in `cores/`, without I/O.
+//!
+//! | Folder | Job |
+//! | --- | --- |
+//! | `stream/` | accepts the worker, and reads and writes its WebSocket |
+//! | `listing/` | lists it in the replicated state, and tracks its load |
+//! | `actions/` | carries out its emits, joins, leaves and disconnects |
+//! | `requests/` | responds to its emits with acks, and to its reads |
+//! | `routers/` | exchanges frames and replies with the routers of its clients |
+//! | `moves/` | moves it to another node, or ends its link |
 
 mod actions;
 mod agent_task;
@@ -30,8 +38,9 @@ use super::planted::GatewayBug;
 use super::protocol::{
     AgentUpdate, FrameBatch, Hello, Notice, NoticeContent, RouterSlot, SocketNumber,
 };
-use super::{Gateway, WorkerReport, lock};
+use super::{Gateway, WorkerReport};
 use crate::state::NodeId;
+use crate::util::lock::Lock as _;
 use actions::data_with_rooms::DataWithRooms;
 use actions::worker_actions::Actions;
 use cores::link_phase::LinkStep;
@@ -104,7 +113,8 @@ impl WorkerAgent {
             #[cfg(feature = "planted-bugs")]
             let has_moved = has_moved && !GatewayBug::AgentDeniesAfterMove.is_planted();
             if !has_moved
-                && let Some(ends) = routers::end_queries::handled_ends(link, channels, requests, query)
+                && let Some(ends) =
+                    routers::end_queries::handled_ends(link, channels, requests, query)
             {
                 link.gateway.send_about_ends(from, notice.channel, NoticeContent::EndsReply(ends));
             }
@@ -223,7 +233,7 @@ impl WorkerAgent {
 
     /// `None` when the link has ended.
     fn publish(&self, report: Option<WorkerReport>) {
-        if let Some(entry) = lock(&self.link.gateway.agents).get_mut(&self.link.id) {
+        if let Some(entry) = self.link.gateway.agents.locked().get_mut(&self.link.id) {
             entry.report = report;
             entry.awaited_acks = self.requests.awaited_acks();
             #[cfg(feature = "planted-bugs")]

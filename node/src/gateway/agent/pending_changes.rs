@@ -11,11 +11,12 @@ use super::actions::used_namespace::UsedNamespace;
 use super::actions::waiting_removals::WaitingRemovals;
 use super::cores::action_order::{ActionOrder, Mark, StepNumber};
 use crate::adapter::AnswersFuture;
+use crate::gateway::Gateway;
 use crate::gateway::protocol::{RouterSlot, Selection, SocketNumber, WorkerCommand, WorkerFrame};
-use crate::gateway::{Gateway, lock};
 use crate::protocol::socketio::Payload;
 use crate::server::{Agreed, ErrorKind};
 use crate::state::{Namespace, Rooms, Target};
+use crate::util::lock::Lock as _;
 
 /// Work that the agent does once the change of the step, and all earlier changes, are committed or
 /// have failed.
@@ -204,11 +205,11 @@ impl PendingChanges {
         let buffer = packet.acks.get_or_insert_with(|| {
             let buffer = Arc::new(Mutex::new(BufferedAcks::Waiting(Vec::new())));
             let (acks, gateway) = (buffer.clone(), gateway.clone());
-            let release = move |is_committed| lock(&acks).release(&gateway, is_committed);
+            let release = move |is_committed| acks.locked().release(&gateway, is_committed);
             step.change = step.change.take().map(|change| change.inspect(release));
             buffer
         });
-        match &mut *lock(buffer) {
+        match &mut *buffer.locked() {
             BufferedAcks::Waiting(acks) => acks.push((socket, ack, answer)),
             BufferedAcks::Committed => gateway.route(|it, _| it.send_ack(socket, ack, answer)),
             BufferedAcks::Lost => {}

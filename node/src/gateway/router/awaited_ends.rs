@@ -10,12 +10,13 @@ use tokio::time::{sleep, timeout, timeout_at};
 use tracing::warn;
 
 use super::remote_workers::RemoteWorker;
+use crate::gateway::Gateway;
 #[cfg(feature = "planted-bugs")]
 use crate::gateway::planted::GatewayBug;
 use crate::gateway::protocol::{ChannelId, Ends, Notice, NoticeContent};
-use crate::gateway::{Gateway, lock};
 use crate::state::NodeId;
 use crate::util::limits::WarningLimit;
+use crate::util::lock::Lock as _;
 
 /// The pause between two rounds of queries. In a storm, one query has many sockets.
 const POLL: Duration = Duration::from_millis(20);
@@ -99,7 +100,7 @@ impl Gateway {
     /// Also returns whether a worker may not have noticed the death of its node yet.
     fn agents_with_sockets(&self) -> (Vec<ChannelId>, bool) {
         let raft = self.io.cluster().raft();
-        let remote = lock(&self.remote_workers);
+        let remote = self.remote_workers.locked();
         let router = self.router();
         let serving = router.workers.unreleased().filter(|it| !it.loss.has_survived);
         let workers = serving.map(|worker| {
@@ -128,7 +129,7 @@ impl Gateway {
     pub(crate) fn handle_about_ends(&self, from: NodeId, notice: Notice) {
         match notice.content {
             NoticeContent::EndsQuery(Ends::OfSockets(mut sockets)) => {
-                if lock(&self.remote_workers).values().any(RemoteWorker::is_unaware_of_close) {
+                if self.remote_workers.locked().values().any(RemoteWorker::is_unaware_of_close) {
                     return;
                 }
                 let router = self.router();

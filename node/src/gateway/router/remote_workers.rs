@@ -13,11 +13,12 @@ use crate::gateway::protocol::{
     NoticeContent, SocketNumber, TICK, Unconfirmed, UnsentParts, WorkerCommand, WorkerReply,
     parse_message,
 };
-use crate::gateway::{FastMap, Gateway, lock};
+use crate::gateway::{FastMap, Gateway};
 use crate::protocol::socketio::Payload;
 use crate::raft::{OutOfService, Receipt};
 use crate::state::{Incarnation, NodeId};
 use crate::util::fairness::yield_to_ready;
+use crate::util::lock::Lock as _;
 use crate::util::ticks::every;
 
 /// A further part of a large notice is sent only while fewer notices than this are unconfirmed.
@@ -56,7 +57,7 @@ impl Gateway {
     /// Handles a notice from an agent. Its replies take effect before this returns, so that acks
     /// keep their place among the packets.
     pub(crate) fn handle_agent_notice(self: &Arc<Self>, notice: Notice) {
-        let (mut workers, channel) = (lock(&self.remote_workers), notice.channel);
+        let (mut workers, channel) = (self.remote_workers.locked(), notice.channel);
         let Some(worker) = workers.get_mut(&channel) else {
             return self.handle_offer(&mut workers, notice);
         };
@@ -156,7 +157,7 @@ impl Gateway {
         has_moved: bool,
     ) -> Option<(WorkerId, Arc<Notify>)> {
         let (id, wake) = self.router().link_worker(channel, abilities, has_moved)?;
-        *lock(&self.last_loss) = None;
+        *self.last_loss.locked() = None;
         self.route(|router, _| router.workers.set_details(id, abilities, namespaces));
         for (old, _) in workers.extract_if(|_, worker| worker.id == id) {
             self.notify(old.node, old, 0, NoticeContent::Closed);
@@ -166,7 +167,7 @@ impl Gateway {
 
     /// The channel to this agent of another node.
     pub(crate) fn channel_of(&self, agent: u64) -> Option<ChannelId> {
-        lock(&self.remote_workers).keys().find(|channel| channel.agent == agent).copied()
+        self.remote_workers.locked().keys().find(|channel| channel.agent == agent).copied()
     }
 
     /// The number of workers at this node that take clients.
@@ -175,18 +176,18 @@ impl Gateway {
     }
 
     pub(crate) fn worker_count_at(&self, node: NodeId) -> usize {
-        lock(&self.remote_workers).keys().filter(|channel| channel.node == node).count()
+        self.remote_workers.locked().keys().filter(|channel| channel.node == node).count()
     }
 
     pub(crate) fn workers_of_lapsed_peers(&self) -> Vec<WorkerId> {
         let lapsed = self.io.cluster().lapsed_peers();
-        let workers = lock(&self.remote_workers);
+        let workers = self.remote_workers.locked();
         let of_lapsed = workers.iter().filter(|(channel, _)| lapsed.contains(&channel.node));
         of_lapsed.map(|(_, worker)| worker.id).collect()
     }
 
     pub(super) fn has_staying_worker_at(&self, node: NodeId) -> bool {
-        let workers = lock(&self.remote_workers);
+        let workers = self.remote_workers.locked();
         let router = self.router();
         let stays = |id| router.workers.get(id).is_some_and(|it| it.queue.stays());
         workers.iter().any(|(channel, worker)| channel.node == node && stays(worker.id))
@@ -220,7 +221,7 @@ impl Gateway {
                 () = self.io.cluster().next_refusal() => {}
                 () = self.signals.channel_check_due.notified() => {}
             }
-            for (channel, worker) in &mut *lock(&self.remote_workers) {
+            for (channel, worker) in &mut *self.remote_workers.locked() {
                 self.check_stream(*channel, worker);
             }
         }
@@ -250,7 +251,7 @@ impl Gateway {
                 _ = ticks.tick() => true,
             };
             yield_to_ready().await;
-            let mut workers = lock(&self.remote_workers);
+            let mut workers = self.remote_workers.locked();
             // A worker that has moved away and back has a new task for the same channel.
             let worker = workers.get_mut(&channel).filter(|it| Arc::ptr_eq(&it.wake, &wake));
             let Some(worker) = worker else { return };

@@ -11,7 +11,7 @@ use tracing::debug;
 use super::dropped_events::{
     count_drop, discard, refuse_event, report_no_worker, report_unhandled,
 };
-use super::routing::{Facts, LOG_TARGET, SocketStep, SocketTable};
+use super::routing::{Facts, SocketStep, SocketTable};
 use crate::adapter::{OutboxSize, Phase};
 use crate::gateway::FastMap;
 use crate::gateway::protocol::{SocketAction, SocketNumber};
@@ -136,7 +136,7 @@ impl SocketHandle {
             SocketStep::FailCheck(refusal) => self.fail_check(refusal.as_deref()),
             SocketStep::Refuse(error) => {
                 let sid = &socket.handshake().sid;
-                debug!(target: LOG_TARGET, %sid, socket = %socket.id(), %error, "a worker refused a connected socket");
+                debug!(%sid, socket = %socket.id(), %error, "a worker refused a connected socket");
                 socket.disconnect(false);
             }
             SocketStep::Act(action) => match *action {

@@ -36,7 +36,7 @@ use crate::transport::skip_proxy_header;
 use crate::util::net::{Admission, GuardedAcceptor, http_server};
 use access::{AccessDenied, Source};
 
-pub use crate::config::AdminToken;
+pub(crate) use crate::config::AdminToken;
 pub(crate) use cluster_report::StatusReport;
 pub(crate) use cluster_report::{ClusterReport, MemberReport};
 
@@ -61,7 +61,7 @@ pub(crate) trait Operations: Send + Sync + 'static {
 }
 
 /// The HTTP service of the admin port.
-pub struct Admin {
+pub(crate) struct Admin {
     exporter: Exporter,
     ready: Box<Check>,
     healthy: Box<Check>,
@@ -93,7 +93,7 @@ const MAX_QUERY_BYTES: usize = 32 << 20;
 impl Admin {
     /// `ready` returns the reason if the node does not serve clients. It is called for each
     /// request, and must be quick. `drain` is cancelled when an operator asks the node to stop.
-    pub fn new(
+    pub(crate) fn new(
         exporter: Exporter,
         ready: impl Fn() -> Result<(), String> + Send + Sync + 'static,
         drain: CancellationToken,
@@ -136,7 +136,7 @@ impl Admin {
     }
 
     /// With a token, all requests that change something must carry it.
-    pub fn with_token(mut self, token: Option<AdminToken>) -> Self {
+    pub(crate) fn with_token(mut self, token: Option<AdminToken>) -> Self {
         self.token = token;
         self
     }
@@ -153,7 +153,7 @@ impl Admin {
 
     /// Answers requests until `shutdown`. The connections run on `tasks`, and also end at
     /// `shutdown`.
-    pub async fn serve(
+    pub(crate) async fn serve(
         self: Arc<Self>,
         listener: TcpListener,
         tasks: TaskTracker,

@@ -16,7 +16,7 @@ use crate::transport::{Accept, ConnectionHandler, Handshake, Refusal};
 /// Registers the test server of the Socket.IO suite. It sends `auth`, with the auth data of the
 /// handshake, to each socket that connects to `/` or `/custom`. In `/` it answers `message` with
 /// the event `message-back`, and `message-with-ack` with an ack; both carry the same arguments.
-pub fn register(io: &Io) {
+pub(crate) fn register(io: &Io) {
     for namespace in [io.of("/"), io.of("/custom")] {
         namespace.on_connect(async |socket: Socket| {
             socket.emit("auth", &socket.handshake_details().auth);
@@ -30,13 +30,13 @@ pub fn register(io: &Io) {
 }
 
 /// The test server of the Engine.IO suite: sends each message back. It does not use Socket.IO.
-pub struct Echo {
+pub(crate) struct Echo {
     /// Decides whether the node accepts new connections.
     io: Io,
 }
 
 impl Echo {
-    pub fn new(io: Io) -> Self {
+    pub(crate) fn new(io: Io) -> Self {
         Self { io }
     }
 }

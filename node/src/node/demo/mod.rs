@@ -1,4 +1,4 @@
 //! The built-in applications for trying and testing a node.
 
-pub mod conformance;
-pub mod relay;
+pub(crate) mod conformance;
+pub(crate) mod relay;

@@ -1,5 +1,4 @@
 //! The built-in application `relay`: clients can join rooms, send messages and change their
-//! sessions. With it, you can try and measure a cluster without writing code.
 
 pub(crate) mod demo;
 

@@ -21,6 +21,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::util::lock::Lock as _;
 use crate::util::metrics::LOG_LINES_DROPPED;
 
 const CAPACITY_BYTES: usize = 1024 * 1024;
@@ -92,7 +93,7 @@ impl LineQueue {
     }
 
     pub(super) fn push(&self, line: &[u8]) {
-        let mut state = self.lock();
+        let mut state = self.0.state.locked_despite_panics();
         if state.is_full() && !state.backlog.is_dropping {
             let has_room = |state: &State| state.bytes <= ROOMY_BYTES;
             state = self.wait(state, Instant::now() + MAX_WAIT, has_room);
@@ -114,7 +115,7 @@ impl LineQueue {
     /// Waits for the queued lines, and returns whether they were written. The flushes of one backlog
     /// share their timeout, so that many panics stop a node only once.
     pub(super) fn flush(&self) -> bool {
-        let mut state = self.lock();
+        let mut state = self.0.state.locked_despite_panics();
         let last = state.added;
         if state.done < last {
             let deadline =
@@ -127,7 +128,12 @@ impl LineQueue {
     /// Like [`flush`](Self::flush), but with a new timeout, unless an earlier step of the same exit
     /// has just used it.
     pub(super) fn flush_at_exit(&self) -> bool {
-        self.lock().backlog.flush_deadline.take_if(|it| it.elapsed() > FLUSH_TIMEOUT);
+        self.0
+            .state
+            .locked_despite_panics()
+            .backlog
+            .flush_deadline
+            .take_if(|it| it.elapsed() > FLUSH_TIMEOUT);
         self.flush()
     }
 
@@ -136,7 +142,7 @@ impl LineQueue {
     pub(super) fn finish(&self, line: &[u8]) {
         let began = Instant::now();
         let is_flushed = self.flush_at_exit();
-        let mut state = self.lock();
+        let mut state = self.0.state.locked_despite_panics();
         if !is_flushed {
             LOG_LINES_DROPPED.add(state.lines.len() as u64);
             state.added -= state.lines.len() as u64;
@@ -152,7 +158,11 @@ impl LineQueue {
 
     /// The age of the write that has not ended.
     pub(super) fn blocked_for(&self) -> Duration {
-        self.lock().writing_since.map_or(Duration::ZERO, |since| since.elapsed())
+        self.0
+            .state
+            .locked_despite_panics()
+            .writing_since
+            .map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Returns the number of the line.
@@ -177,7 +187,7 @@ impl LineQueue {
 
     /// Each line is one write, so that it does not mix with the output of other processes.
     fn write_lines(&self, mut output: impl Write) {
-        let mut state = self.lock();
+        let mut state = self.0.state.locked_despite_panics();
         loop {
             let Some(line) = state.lines.pop_front() else {
                 state.backlog = Backlog::default();
@@ -190,16 +200,11 @@ impl LineQueue {
             if output.write_all(&line).is_err() {
                 LOG_LINES_DROPPED.add(1);
             }
-            state = self.lock();
+            state = self.0.state.locked_despite_panics();
             state.writing_since = None;
             state.done += 1;
             self.0.line_written.notify_all();
         }
-    }
-
-    /// The hook for panics uses the queue, so this must not panic.
-    fn lock(&self) -> Locked<'_> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -136,8 +136,7 @@ impl<S: Subscriber> Layer<S> for ApplicationLevel {
 /// The hot path counts in statics of its own, and each scrape copies them to the recorder. The
 /// recorder is not installed for the whole process, because several nodes can run in one process,
 /// each with its own exporter.
-#[doc(hidden)]
-pub struct Exporter {
+pub(crate) struct Exporter {
     recorder: PrometheusRecorder,
     gauges: Box<dyn Fn() -> NodeGauges + Send + Sync>,
     events: Box<dyn Fn() -> String + Send + Sync>,
@@ -167,7 +166,7 @@ impl Exporter {
         Self { application: Some(io), ..self }
     }
 
-    pub fn render(&self) -> String {
+    pub(crate) fn render(&self) -> String {
         for sample in ours::counters() {
             let counter = self.recorder.register_counter(&key(&sample), &METADATA);
             counter.absolute(sample.value);

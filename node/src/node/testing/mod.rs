@@ -1,23 +1,4 @@
 //! Settings and a small client, for tests that run a node in their own process.
-//!
-//! ```
-//! use flotilla::prelude::*;
-//! use flotilla::testing::{self, TestClient};
-//!
-//! # #[tokio::main]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let data = tempfile::tempdir()?;
-//! let node = Node::start_full(testing::config(data.path()), |io| {
-//!     io.of("/").on("ping", async |ack: Ack| ack.send("pong"));
-//! })
-//! .await?;
-//! node.ready().await;
-//!
-//! let mut client = TestClient::connect(node.addresses().listen).await?;
-//! assert_eq!(client.ask::<String>("ping", ()).await?, "pong");
-//! # Ok(())
-//! # }
-//! ```
 
 mod client;
 mod packet_stream;

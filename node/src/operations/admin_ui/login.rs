@@ -23,6 +23,7 @@ use super::config::AdminUiConfig;
 use super::{FIND_SESSION, ask_others};
 use crate::server::{ConnectError, Secret, Socket};
 use crate::util::limits::WarningLimit;
+use crate::util::lock::Lock as _;
 use crate::util::random;
 
 /// After this time, an admin has to type the password again.
@@ -172,7 +173,7 @@ impl Logins {
     }
 
     fn sessions(&self) -> MutexGuard<'_, HashMap<SessionHash, LoginSession>> {
-        self.sessions.lock().expect("nothing panics while it holds the sessions")
+        self.sessions.locked()
     }
 }
 

@@ -35,8 +35,7 @@ use tracing::debug;
 
 pub(crate) use config::MIN_PASSWORD_BYTES;
 pub use config::{AdminUiConfig, AdminUiMode};
-#[doc(hidden)]
-pub use ui_files::add_pages;
+pub(crate) use ui_files::add_pages;
 
 use crate::adapter::DeliveryMode;
 use crate::protocol::socketio::from_ack;

@@ -26,6 +26,7 @@ use super::ui_events::{
 };
 use crate::server::{Args, EventName, Io, ListenerId, NamespaceHandle, Reason, Socket};
 use crate::state::SocketId;
+use crate::util::lock::Lock as _;
 use crate::util::random;
 
 /// How long a node continues to record after the last request. The node checks this at the same
@@ -86,8 +87,8 @@ struct RecordedSocket {
 impl RecordedSocket {
     fn stop_listening(&self) {
         if let Some((incoming, outgoing)) = self.listeners {
-            self.socket.off_any(incoming);
-            self.socket.off_any_outgoing(outgoing);
+            self.socket.remove_listener(incoming);
+            self.socket.remove_listener(outgoing);
         }
     }
 }
@@ -286,6 +287,6 @@ impl Recorder {
     }
 
     fn recording(&self) -> MutexGuard<'_, Option<Recording>> {
-        self.recording.lock().expect("nothing panics while it holds the recording")
+        self.recording.locked()
     }
 }

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::ui_events::write_event;
 use crate::protocol::socketio::to_json;
 use crate::server::Io;
+use crate::util::lock::Lock as _;
 use crate::util::metrics;
 
 /// The time between two events. The page takes a node for unhealthy after 10 s without one.
@@ -79,7 +80,7 @@ impl ServerStats {
 
     /// Returns the event if the last one was [`INTERVAL`] ago, or if `is_wanted`.
     pub(super) fn next_event(&self, io: &Io, is_wanted: bool) -> Option<String> {
-        let mut last = self.last.lock().expect("nothing panics while it holds the last numbers");
+        let mut last = self.last.locked();
         let now = Instant::now();
         let since_last = last.map(|(time, _)| now.saturating_duration_since(time));
         if !is_wanted && since_last.is_some_and(|pause| pause < INTERVAL) {

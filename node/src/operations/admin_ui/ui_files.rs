@@ -26,7 +26,7 @@ const NO_FILES: &str = "This node does not have the page. Set admin_ui.dir to th
 
 /// Adds the page at `/admin`. Its login form proposes this node, with the path `engine_path` and
 /// the parser of the node.
-pub fn add_pages(
+pub(crate) fn add_pages(
     mut pages: Pages,
     config: &AdminUiConfig,
     engine_path: &str,

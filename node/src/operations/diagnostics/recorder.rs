@@ -1,6 +1,6 @@
 //! Keeps the watches of this node, and notes in each what concerns its subject.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
@@ -24,6 +24,7 @@ use crate::protocol::socketio::Payload;
 use crate::server::Io;
 use crate::state::{Namespace, Packet, SocketId, State, Target, USER_KEY};
 use crate::util::limits::WarningLimit;
+use crate::util::lock::Lock as _;
 use crate::util::metrics::events::CONNECT_EVENT;
 
 const MAX_WATCHES: usize = 16;
@@ -51,11 +52,6 @@ struct Watch {
     lines: Mutex<Lines>,
 }
 
-/// A panic in a watch must not spread to the deliveries.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Recorder {
     pub(super) fn start(io: &Io, has_admin_ui: bool, logs_unheard: bool) -> Arc<Self> {
         let (watches, changing) = Default::default();
@@ -74,7 +70,7 @@ impl Recorder {
             if is_new {
                 self.add_present_sockets(&watch);
             }
-            let entries = lock(&watch.recording).take_entries();
+            let entries = watch.recording.locked_despite_panics().take_entries();
             Ok(NodeLines { all: watch.filter.all, ..lines.add_and_read(entries, &request) })
         });
         polled.await.map_err(|error| error.to_string())?
@@ -83,7 +79,7 @@ impl Recorder {
     fn find_or_add(self: &Arc<Self>, request: &WatchRequest) -> Result<(Arc<Watch>, bool), String> {
         self.change_watches(|watches| {
             if let Some(watch) = watches.iter().find(|watch| watch.id == request.id) {
-                *lock(&watch.last_poll) = Instant::now();
+                *watch.last_poll.locked_despite_panics() = Instant::now();
                 return Ok((watch.clone(), false));
             }
             if watches.len() == MAX_WATCHES {
@@ -104,7 +100,7 @@ impl Recorder {
     }
 
     async fn end_when_idle(self: Arc<Self>, watch: Arc<Watch>) {
-        let end = || *lock(&watch.last_poll) + KEEP_WATCH;
+        let end = || *watch.last_poll.locked_despite_panics() + KEEP_WATCH;
         while Instant::now() < end() {
             tokio::time::sleep_until(end()).await;
         }
@@ -113,7 +109,7 @@ impl Recorder {
     }
 
     fn change_watches<T>(&self, change: impl FnOnce(&mut Vec<Arc<Watch>>) -> T) -> T {
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.locked_despite_panics();
         let mut watches = Vec::clone(&self.watches.load());
         let result = change(&mut watches);
         self.io.cluster().observer.set_active(self.logs_unheard || !watches.is_empty());
@@ -128,7 +124,7 @@ impl Recorder {
             let namespace = self.io.namespace(name).filter(|_| !self.is_hidden(name));
             if let Some(recipient) = namespace.and_then(|it| it.adapter.local_recipient(&id)) {
                 let watched = watched(name, &recipient, user_of(&state, &socket).as_ref());
-                let mut recording = lock(&watch.recording);
+                let mut recording = watch.recording.locked_despite_panics();
                 recording.sockets.insert(id, watched);
                 recording.add_for(id, Budget::Changes, "online", |entry| {
                     entry.with(json!({"rooms": names(socket.rooms())}))
@@ -148,9 +144,12 @@ impl Recorder {
         let activity = Activity::EventProblem(shown, problem);
         let shows = |filter: &WatchFilter| filter.shows_name(event) || filter.shows_name(shown);
         for watch in self.watches.load().iter().filter(|watch| shows(&watch.filter)) {
-            lock(&watch.recording).add_for(socket, Budget::Packets, kind_of(activity), |entry| {
-                entry.with_activity(activity, &watch.filter)
-            });
+            watch.recording.locked_despite_panics().add_for(
+                socket,
+                Budget::Packets,
+                kind_of(activity),
+                |entry| entry.with_activity(activity, &watch.filter),
+            );
         }
     }
 
@@ -158,7 +157,7 @@ impl Recorder {
     fn add_for_all(&self, namespace: Option<&str>, socket: SocketId, activity: Activity<'_>) {
         for watch in self.watches.load().iter().filter(|watch| watch.filter.all) {
             let filter = &watch.filter;
-            let mut recording = lock(&watch.recording);
+            let mut recording = watch.recording.locked_despite_panics();
             let Some(budget) = recording.awaited.select(filter, socket, activity) else { continue };
             if recording.skip_if_full(budget) {
                 continue;
@@ -167,7 +166,7 @@ impl Recorder {
             let fields =
                 socket_fields(namespace, Some(socket), self.user_in_state(socket).as_ref());
             let entry = Entry::new(kind_of(activity)).with(fields);
-            let mut recording = lock(&watch.recording);
+            let mut recording = watch.recording.locked_despite_panics();
             let entry = recording.awaited.complete(entry, filter, socket, activity);
             recording.add(budget, || entry);
         }
@@ -234,7 +233,7 @@ impl Observer for Recorder {
                 && watch.filter.shows_name(CONNECT_EVENT)
                 && matches!(change, SocketChange::Connected { .. })
             {
-                lock(&watch.recording).add(Budget::Packets, || {
+                watch.recording.locked_despite_panics().add(Budget::Packets, || {
                     Entry::new(kind).with(socket_fields(Some(namespace), Some(id), user))
                 });
             }
@@ -247,7 +246,7 @@ impl Observer for Recorder {
                 _ => false,
             };
             let stored = (is_named && session.is_none()).then(|| self.user_in_state(id)).flatten();
-            let mut recording = lock(&watch.recording);
+            let mut recording = watch.recording.locked_despite_panics();
             if is_named || (session.is_some() && recording.sockets.contains_key(&id)) {
                 recording.sockets.insert(id, watched(namespace, socket, user.or(stored.as_ref())));
             }
@@ -285,7 +284,7 @@ impl Observer for Recorder {
             if !is_shown {
                 continue;
             }
-            let mut recording = lock(&watch.recording);
+            let mut recording = watch.recording.locked_despite_panics();
             let Some(acks) = recording.acks(socket) else { continue };
             let is_visible_ack = match activity {
                 Activity::Event(event, Some(id)) if filter.payloads => {
@@ -307,7 +306,7 @@ impl Observer for Recorder {
         let activity = Activity::EventProblem(event, EventProblem::Failed(error));
         let shows = |filter: &WatchFilter| filter.all && filter.shows_name(event);
         for watch in self.watches.load().iter().filter(|watch| shows(&watch.filter)) {
-            lock(&watch.recording).add(Budget::Changes, || {
+            watch.recording.locked_despite_panics().add(Budget::Changes, || {
                 Entry::new(kind_of(activity)).with_activity(activity, &watch.filter)
             });
         }
@@ -323,7 +322,9 @@ impl Observer for Recorder {
         };
         for watch in self.watches.load().iter() {
             if watch.filter.all && watch.filter.shows_name(CONNECT_EVENT) {
-                lock(&watch.recording)
+                watch
+                    .recording
+                    .locked_despite_panics()
                     .add(Budget::Changes, || entry(redaction::message_start(reason).into()));
             }
             let Some(subject) = &watch.filter.subject else { continue };
@@ -336,7 +337,10 @@ impl Observer for Recorder {
             if subject.is_user(user.as_ref())
                 || socket.is_some_and(|id| subject.is_socket(id) || is_member(id))
             {
-                lock(&watch.recording).add(Budget::Changes, || entry(name(reason)));
+                watch
+                    .recording
+                    .locked_despite_panics()
+                    .add(Budget::Changes, || entry(name(reason)));
             }
         }
     }
@@ -351,7 +355,7 @@ impl Observer for Recorder {
     ) {
         let shows = |filter: &WatchFilter| !filter.all && filter.shows_event(event);
         for watch in self.watches.load().iter().filter(|watch| shows(&watch.filter)) {
-            let mut recording = lock(&watch.recording);
+            let mut recording = watch.recording.locked_despite_panics();
             let ack_id = ack_id.filter(|_| watch.filter.payloads);
             let is_hidden = ack_id.is_some() && redaction::is_hidden_event(event);
             for &(socket, pushed) in sockets {
@@ -412,7 +416,7 @@ impl Observer for Recorder {
                 log_if_unheard(&emit, &event, &after);
             }
             for watch in watches {
-                lock(&watch.recording).add(Budget::Emits, || {
+                watch.recording.locked_despite_panics().add(Budget::Emits, || {
                     let mut entry = Entry::new("emit")
                         .with(json!({"namespace": name(&emit.namespace)}))
                         .with_event(&event, &watch.filter)

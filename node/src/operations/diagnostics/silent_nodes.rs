@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::adapter::{CallFailure, Cluster, NodeCall};
 use crate::state::{NodeId, NodeStatus};
+use crate::util::lock::Lock as _;
 use crate::util::ticks::sleep_about;
 
 const PING: NodeCall<(), bool> = NodeCall::new(",status", "ping");
@@ -40,7 +41,7 @@ impl SilentNodes {
 
     /// For a node that has not answered a status request.
     pub(super) fn warning(&self, node: NodeId, name: &str) -> Option<String> {
-        let time = self.lock().get(&node)?.since.elapsed();
+        let time = self.0.locked().get(&node)?.since.elapsed();
         (time >= SILENCE_LIMIT).then(|| {
             format!(
                 "{name} counts as alive, but has answered no request for {} s, so its clients may \
@@ -54,7 +55,7 @@ impl SilentNodes {
         loop {
             sleep_about(PING_INTERVAL).await;
             let peers = serving_peers(&cluster);
-            let mut silences = self.lock();
+            let mut silences = self.0.locked();
             silences.retain(|node, _| peers.contains(node));
             for node in peers {
                 let new = Silence { since: Instant::now(), has_open_ping: false };
@@ -69,16 +70,12 @@ impl SilentNodes {
 
     async fn ping(self: Arc<Self>, cluster: Arc<Cluster>, node: NodeId) {
         let failure = cluster.call(&PING, node, &(), SILENCE_LIMIT).await.err();
-        let mut silences = self.lock();
+        let mut silences = self.0.locked();
         if !matches!(failure, Some(CallFailure::NoResponse)) {
             silences.remove(&node);
         } else if let Some(silence) = silences.get_mut(&node) {
             silence.has_open_ping = false;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Silence>> {
-        self.0.lock().expect("no code panics under this lock")
     }
 }
 

@@ -18,7 +18,7 @@ mod tests;
 mod trigger;
 
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -32,6 +32,7 @@ use crate::raft::GroupMember;
 use crate::server::Io;
 use crate::state::NodeId;
 use crate::transport::{Pace, Transport};
+use crate::util::lock::Lock as _;
 use crate::util::random;
 use crate::util::ticks::every;
 use coordinator::Coordinator;
@@ -138,16 +139,16 @@ impl Rebalancer {
         loop {
             ticks.tick().await;
             if (self.readiness)().is_err() {
-                *lock(&self.last_unready) = Instant::now();
+                *self.last_unready.locked() = Instant::now();
             }
             if !self.is_leader() {
-                lock(&self.coordinator).resign();
-            } else if lock(&self.coordinator).needs_survey() {
+                self.coordinator.locked().resign();
+            } else if self.coordinator.locked().needs_survey() {
                 let survey = self.survey().await;
-                let orders = lock(&self.coordinator).step(&survey, self.started.elapsed());
+                let orders = self.coordinator.locked().step(&survey, self.started.elapsed());
                 let calls = orders.into_iter().map(|(node, it)| self.call(node, Call::Close(it)));
                 for count in join_all(calls).await {
-                    lock(&self.coordinator).note_closed(count, self.started.elapsed());
+                    self.coordinator.locked().note_closed(count, self.started.elapsed());
                 }
             }
         }
@@ -185,7 +186,7 @@ impl Rebalancer {
                 json!(self.transport.move_clients(count, spared, TICK).await)
             }
             Call::Follow(run) if self.is_leader() => {
-                json!(lock(&self.coordinator).follow(run, self.started.elapsed()))
+                json!(self.coordinator.locked().follow(run, self.started.elapsed()))
             }
             Call::Close(_) | Call::Follow(_) => Value::Null,
         }
@@ -213,11 +214,7 @@ impl Rebalancer {
         if let Err(reason) = (self.readiness)() {
             return Some(format!("{name} is not ready: {reason}"));
         }
-        let is_new = lock(&self.last_unready).elapsed() < WARM_UP;
+        let is_new = self.last_unready.locked().elapsed() < WARM_UP;
         is_new.then(|| format!("{name} has just become ready"))
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("nothing panics under this lock")
 }

@@ -48,7 +48,7 @@ pub enum CloseReason {
 impl CloseReason {
     /// The reason as the official server writes it. The label in the metrics has underscores
     /// instead of the spaces.
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::TransportClose => "transport close",
             Self::TransportError => "transport error",

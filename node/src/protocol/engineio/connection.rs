@@ -7,8 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{
-    CloseCause, CloseReason, EngineConfig, Message, Packet, ParseError, Revision, ServerCause,
-    TransportKind,
+    CloseCause, CloseReason, EngineConfig, Message, Packet, ParseError, Revision, TransportKind,
 };
 use heartbeat::Heartbeat;
 
@@ -23,7 +22,7 @@ mod tests;
 /// [`deadline`](Self::deadline). Messages to the client do not pass through this type, because
 /// they do not change its state.
 #[derive(Debug)]
-pub struct Connection {
+pub(crate) struct Connection {
     state: ConnectionState,
     /// The pings without an answer. During a pause, the pongs wait behind the client's messages.
     owed_pongs: u8,
@@ -72,7 +71,7 @@ const NOOP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An action for the caller. The order matters.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Output {
+pub(crate) enum Output {
     /// Pass this message to the connection handler.
     Message(Message),
     /// Tell the connection handler that the client has answered a ping, or has sent one in
@@ -105,7 +104,7 @@ pub(crate) struct Overlap;
 pub(crate) struct UpgradeRefused;
 
 impl Connection {
-    pub fn new(
+    pub(crate) fn new(
         transport: TransportKind,
         revision: Revision,
         config: Arc<EngineConfig>,
@@ -124,16 +123,16 @@ impl Connection {
         }
     }
 
-    pub fn config(&self) -> &EngineConfig {
+    pub(crate) fn config(&self) -> &EngineConfig {
         &self.config
     }
 
-    pub fn poll_output(&mut self) -> Option<Output> {
+    pub(crate) fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
     /// The time at which to call [`handle_deadline`](Self::handle_deadline). None after the close.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         let ConnectionState::Open(heartbeat) = &self.state else { return None };
         let heartbeat = heartbeat.deadline();
         let upgrade = match &self.transport {
@@ -147,7 +146,7 @@ impl Connection {
         Some(heartbeat.min(upgrade.finish_by).min(noop_at))
     }
 
-    pub fn handle_deadline(&mut self, now: Instant) {
+    pub(crate) fn handle_deadline(&mut self, now: Instant) {
         let ConnectionState::Open(heartbeat) = &mut self.state else { return };
         match heartbeat.handle_deadline(&self.config, now) {
             Ok(None) => {}
@@ -206,7 +205,7 @@ impl Connection {
     }
 
     /// Handles a packet from the current transport.
-    pub fn handle_packet(&mut self, packet: Packet, now: Instant) {
+    pub(crate) fn handle_packet(&mut self, packet: Packet, now: Instant) {
         let ConnectionState::Open(heartbeat) = &mut self.state else { return };
         heartbeat.extend_once(&self.config, now);
         match packet {
@@ -336,12 +335,7 @@ impl Connection {
         }
     }
 
-    /// Closes the connection. Only the first call has an effect, so the first reason counts.
-    pub fn close(&mut self, reason: CloseReason) {
-        self.close_because(ServerCause::Unspecified(reason).into());
-    }
-
-    /// Like [`close`](Self::close), and remembers the cause.
+    /// Closes the connection. Only the first call has an effect, so the first cause counts.
     pub(crate) fn close_because(&mut self, cause: CloseCause) {
         if matches!(self.state, ConnectionState::Closed(_)) {
             return;

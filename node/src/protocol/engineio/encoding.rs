@@ -26,7 +26,7 @@ impl From<Revision> for u8 {
 /// The revision never changes during a connection, but the encoding can change with an upgrade.
 /// For example, a client can need text for polling but accept binary frames on a WebSocket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Encoding {
+pub(crate) enum Encoding {
     #[default]
     V4,
     /// Revision 3 with binary data as bytes.
@@ -36,7 +36,7 @@ pub enum Encoding {
 }
 
 impl Encoding {
-    pub fn revision(self) -> Revision {
+    pub(crate) fn revision(self) -> Revision {
         match self {
             Self::V4 => Revision::V4,
             Self::V3Bytes | Self::V3Text => Revision::V3,
@@ -52,7 +52,7 @@ impl Encoding {
     }
 
     /// Parses the packet in a binary frame.
-    pub fn parse_bytes(self, bytes: &[u8]) -> Result<Packet, ParseError> {
+    pub(crate) fn parse_bytes(self, bytes: &[u8]) -> Result<Packet, ParseError> {
         match self.revision() {
             Revision::V4 => Ok(Packet::from_binary(bytes)),
             Revision::V3 => v3::parse_bytes(bytes),
@@ -60,7 +60,10 @@ impl Encoding {
     }
 
     /// Parses the packets in a polling body. Packets before an invalid one are still returned.
-    pub fn parse_payload(self, body: &[u8]) -> impl Iterator<Item = Result<Packet, ParseError>> {
+    pub(crate) fn parse_payload(
+        self,
+        body: &[u8],
+    ) -> impl Iterator<Item = Result<Packet, ParseError>> {
         let is_v4 = self.revision() == Revision::V4;
         let v4 = is_v4.then(|| payload::parse(body)).into_iter().flatten();
         let v3 = (!is_v4).then(|| v3::parse_payload(body)).into_iter().flatten();

@@ -27,6 +27,7 @@ impl TransportKind {
 
 /// A valid request. The connection that it refers to may not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(private_interfaces, reason = "the fuzzer only parses requests")]
 pub enum Request {
     /// Opens a new connection.
     Open { transport: TransportKind, encoding: Encoding },
@@ -60,7 +61,7 @@ impl RequestError {
 
 impl Request {
     /// The id of the connection that a request refers to. Ignores all other parameters.
-    pub fn sid(query: &str) -> Option<Sid> {
+    pub(crate) fn sid(query: &str) -> Option<Sid> {
         EngineQuery::parse(query).sid.as_deref().and_then(Sid::parse)
     }
 

@@ -20,10 +20,12 @@ pub mod v3;
 pub use close_reason::CloseReason;
 pub(crate) use close_reason::{CloseCause, DISCONNECTS_TARGET, ServerCause};
 pub use config::{EngineConfig, InvalidSetting};
-pub use connection::{Connection, Output};
-pub use encoding::{Encoding, Revision};
+pub(crate) use connection::{Connection, Output};
+pub(crate) use encoding::Encoding;
+pub use encoding::Revision;
+pub use handshake::Request;
 pub(crate) use handshake::open_packet;
-pub use handshake::{Request, RequestError, TransportKind};
+pub use handshake::{RequestError, TransportKind};
 pub(crate) use handshake::{decode, query_parameter};
 pub use http_config::{
     CompressionConfig, CookieConfig, CookiePriority, CorsConfig, Origins, SameSite,

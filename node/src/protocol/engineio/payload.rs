@@ -3,7 +3,7 @@
 use crate::protocol::engineio::{Packet, ParseError};
 
 /// The separator between packets: ASCII's record separator.
-pub const SEPARATOR: u8 = 0x1e;
+pub(crate) const SEPARATOR: u8 = 0x1e;
 
 /// Parses the packets in a body. Packets before an invalid one are still returned. But if any part
 /// of the body is invalid UTF-8, the only item is that error.

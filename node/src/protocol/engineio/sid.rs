@@ -22,7 +22,7 @@ impl Sid {
     const OWNER_CHARS: usize = 8;
 
     /// `node` is a 48-bit id. `random` must come from the operating system's generator.
-    pub fn new(node: u64, random: [u8; Self::RANDOM_BYTES]) -> Self {
+    pub(crate) fn new(node: u64, random: [u8; Self::RANDOM_BYTES]) -> Self {
         let mut bytes = [0; 6 + Self::RANDOM_BYTES];
         bytes[..6].copy_from_slice(&node.to_be_bytes()[2..]);
         bytes[6..].copy_from_slice(&random);
@@ -49,11 +49,11 @@ impl Sid {
         u64::from_be_bytes(bytes)
     }
 
-    pub fn as_str(&self) -> &str {
+    pub(crate) fn as_str(&self) -> &str {
         str::from_utf8(&self.0).expect("an id is ASCII")
     }
 
-    pub fn as_bytes(&self) -> &[u8; Self::LEN] {
+    pub(crate) fn as_bytes(&self) -> &[u8; Self::LEN] {
         &self.0
     }
 }

@@ -1,17 +1,16 @@
 //! The Socket.IO protocol, v5 and v4, without I/O: packets, payloads, and the namespaces of one
 //! connection.
 //!
-//! - [`Client`] decides what a client may send, and when.
+//! - `Client` decides what a client may send, and when.
 //! - [`Payload`] carries the arguments of an event or ack, as JSON text with attachments.
 //!   Handlers, the log and the other nodes all use this form.
-//! - [`codec`] is the default text form of packets. [`Parser`] is the interface for other formats,
+//! - `codec` is the default text form of packets. [`Parser`] is the interface for other formats,
 //!   such as [`Msgpack`].
 //! - `value/` converts payloads from and to Rust types, with serde.
 //! - `json/` works on JSON text without parsing it into values.
 
-mod client;
-#[doc(hidden)]
-pub mod codec;
+pub(crate) mod client;
+pub(crate) mod codec;
 mod json;
 mod msgpack;
 mod packet;
@@ -20,14 +19,10 @@ mod payload;
 mod protocol_error;
 mod value;
 
-#[doc(hidden)]
-pub use client::client_limits::Limits;
+pub(crate) use client::client_limits::Limits;
 pub(crate) use client::dropped_events::DroppedEvents;
-#[doc(hidden)]
-pub use client::message_decoding::Received;
 pub(crate) use client::namespace_map::{InNamespace, NamespaceMap};
-#[doc(hidden)]
-pub use client::{Client, Output};
+pub(crate) use client::{Client, Output};
 pub use json::MAX_DEPTH;
 pub use json::surrogates::to_well_formed;
 pub use msgpack::Msgpack;

@@ -5,11 +5,12 @@
 //! may have ordered the close, so the idempotency key of the calls must be in the state.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use crate::adapter::Recipient;
 use crate::protocol::socketio::Payload;
 use crate::server::{Ack, Socket};
+use crate::util::lock::Lock as _;
 
 /// By connection, because a close through one socket ends the others too.
 #[derive(Default)]
@@ -24,7 +25,7 @@ pub(super) struct ClosingAck {
 
 impl ClosingAcks {
     pub(super) fn hold(&self, ack: ClosingAck) {
-        self.lock().entry(connection_of(ack.socket.recipient())).or_default().push(ack);
+        self.0.locked().entry(connection_of(ack.socket.recipient())).or_default().push(ack);
     }
 
     /// The delivery task is about to disconnect this socket, or to close its connection.
@@ -49,7 +50,7 @@ impl ClosingAcks {
         selects: impl FnMut(&mut ClosingAck) -> bool,
         must_send: bool,
     ) {
-        let mut connections = self.lock();
+        let mut connections = self.0.locked();
         let Some(acks) = connections.get_mut(&connection_of(recipient)) else { return };
         for held in acks.extract_if(.., selects).filter(|_| must_send) {
             held.ack.send_now(&held.payload);
@@ -57,10 +58,6 @@ impl ClosingAcks {
         if acks.is_empty() {
             connections.remove(&connection_of(recipient));
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<usize, Vec<ClosingAck>>> {
-        self.0.lock().expect("nothing panics while it holds the acks")
     }
 }
 

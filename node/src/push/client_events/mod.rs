@@ -36,6 +36,7 @@ use crate::push::webhook::{Webhook, read_body, wrong_status};
 use crate::server::{Ack, Args, EventFailure, EventName, Io, Socket};
 use crate::state::{MAX_ROOMS, SocketId};
 use crate::util::failure_log::{Failure, FailureLog};
+use crate::util::lock::Lock as _;
 use crate::util::metrics::presence_metrics::WEBHOOK_EVENTS;
 use crate::util::metrics::push_metrics::ErrorCode;
 use crate::util::random;
@@ -362,7 +363,7 @@ impl ClientEvents {
     }
 
     fn log(&self) -> MutexGuard<'_, FailureLog> {
-        self.log.lock().expect("nothing panics while it holds the log of failures")
+        self.log.locked()
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::ready;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytestring::ByteString;
@@ -22,6 +22,7 @@ use crate::server::auth::HeldLogin;
 use crate::server::{Io, Reason, Socket};
 use crate::state::{Incarnation, SocketId, USER_KEY, UserHash, user_hash};
 use crate::util::failure_log::Failure;
+use crate::util::lock::Lock as _;
 
 /// Asks a node whether it has events of a socket from before a [`Queue::claimed_at`].
 const HAS_EARLIER: NodeCall<(String, u64), bool> = NodeCall::new("/", "flotilla:earlier_events");
@@ -112,7 +113,7 @@ impl Queues {
         let bytes = TASK_BYTES + event.json.len() + attachments;
         let (arrived, incarnation) = (Instant::now(), incarnation(socket));
         let login = socket.held_login();
-        let mut pending = lock(&self.pending);
+        let mut pending = self.pending.locked_despite_panics();
         pending.bytes += bytes;
         *pending.counts.entry(socket.id()).or_default().entry(queue.claimed_at).or_default() += 1;
         pending.last_number += 1;
@@ -122,16 +123,21 @@ impl Queues {
     }
 
     pub(super) fn event_count(&self) -> usize {
-        lock(&self.pending).counts.values().flat_map(BTreeMap::values).sum()
+        self.pending.locked_despite_panics().counts.values().flat_map(BTreeMap::values).sum()
     }
 
     /// How long the oldest event has waited whose request has not begun.
     pub(super) fn longest_wait(&self) -> Duration {
-        lock(&self.pending).unsent.values().next().map_or(Duration::ZERO, Instant::elapsed)
+        self.pending
+            .locked_despite_panics()
+            .unsent
+            .values()
+            .next()
+            .map_or(Duration::ZERO, Instant::elapsed)
     }
 
     fn has_earlier(&self, socket: SocketId, claimed_at: u64) -> bool {
-        let pending = lock(&self.pending);
+        let pending = self.pending.locked_despite_panics();
         pending.counts.get(&socket).is_some_and(|it| it.range(..claimed_at).next().is_some())
     }
 }
@@ -151,14 +157,15 @@ impl Queue {
         socket.on_disconnecting(async |socket: Socket, Reason(reason): Reason| {
             if let Some(queue) = socket.extension::<Self>() {
                 queue.refresh_session(&socket);
-                lock(&queue.end).is_final = reason == Reason::SERVER || reason == Reason::CLIENT;
+                queue.end.locked_despite_panics().is_final =
+                    reason == Reason::SERVER || reason == Reason::CLIENT;
             }
         });
         socket.extension().expect("it was set above")
     }
 
     fn refresh_session(&self, socket: &Socket) -> ByteString {
-        let mut end = lock(&self.end);
+        let mut end = self.end.locked_despite_panics();
         // Revision 0 is a session that has ended.
         if let (session, 1..) = socket.session().text() {
             end.session = session;
@@ -187,7 +194,7 @@ impl WaitingEvent<'_> {
         let has_ended = !self.socket.is_connected();
         if has_ended
             && self.arrived.elapsed() > self.queues.timeout
-            && lock(&self.queues.pending).bytes > MAX_BYTES
+            && self.queues.pending.locked_despite_panics().bytes > MAX_BYTES
         {
             return Err(Failure::new("backlog", "too many events wait; set limits.event_rate"));
         }
@@ -218,7 +225,7 @@ impl WaitingEvent<'_> {
     /// know whether that has happened.
     async fn may_be_overtaken(&self) -> bool {
         let socket = self.socket;
-        let is_final = lock(&self.queue.end).is_final;
+        let is_final = self.queue.end.locked_despite_panics().is_final;
         let Some(recovery) = socket.adapter().recovery().filter(|_| !is_final) else {
             return false;
         };
@@ -230,7 +237,7 @@ impl WaitingEvent<'_> {
     }
 
     pub(super) fn note_sent(&self) {
-        lock(&self.queues.pending).unsent.remove(&self.number);
+        self.queues.pending.locked_despite_panics().unsent.remove(&self.number);
     }
 
     /// Whether the backend has revoked the user or the login.
@@ -257,7 +264,7 @@ impl WaitingEvent<'_> {
 
 impl Drop for WaitingEvent<'_> {
     fn drop(&mut self) {
-        let mut pending = lock(&self.queues.pending);
+        let mut pending = self.queues.pending.locked_despite_panics();
         pending.bytes -= self.bytes;
         pending.unsent.remove(&self.number);
         let counts = pending.counts.entry(self.socket.id()).or_default();
@@ -272,8 +279,4 @@ impl Drop for WaitingEvent<'_> {
 fn incarnation(socket: &Socket) -> Option<Incarnation> {
     let raft = socket.cluster().raft();
     raft.read_state(|state| state.alive(raft.node_id()))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

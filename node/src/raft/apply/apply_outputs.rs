@@ -24,6 +24,7 @@ use crate::raft::base::receipt::Receipt;
 use crate::state::{
     Change, Effect, Incarnation, LogPosition, Namespace, NodeId, NodeStatus, Owner, State,
 };
+use crate::util::lock::Lock as _;
 
 /// How many batches may wait for the delivery task of a namespace. If there are more, the apply
 /// task waits. A delivery task never waits for a client, so only a slow listener or projector of
@@ -153,7 +154,7 @@ impl ApplyOutputs {
     }
 
     pub(crate) fn recent_reconnects(&self) -> MutexGuard<'_, RecentReconnects> {
-        self.recent_reconnects.lock().expect("nothing panics while it holds the calls")
+        self.recent_reconnects.locked()
     }
 
     pub(crate) fn set_boot(&self, boot: u64) {
@@ -170,16 +171,13 @@ impl ApplyOutputs {
         let (sender, receiver) = mpsc::channel(QUEUED_BATCHES);
         let unhandled = UnhandledBatches::default();
         let queue = NamespaceQueue { sender, unhandled: unhandled.clone(), filter: None };
-        self.queues
-            .lock()
-            .expect("nothing panics while it holds the queues")
-            .insert(namespace, queue);
+        self.queues.locked().insert(namespace, queue);
         (receiver, unhandled)
     }
 
     /// Declares that a subscribed namespace needs only some packets.
     pub(crate) fn filter_packets(&self, namespace: &Namespace, filter: PacketFilter) {
-        let mut queues = self.queues.lock().expect("nothing panics while it holds the queues");
+        let mut queues = self.queues.locked();
         if let Some(queue) = queues.get_mut(namespace) {
             queue.filter = Some(filter);
         }
@@ -190,16 +188,16 @@ impl ApplyOutputs {
     }
 
     pub(crate) fn unsubscribe(&self, namespace: &Namespace) {
-        self.queues.lock().expect("nothing panics while it holds the queues").remove(namespace);
+        self.queues.locked().remove(namespace);
     }
 
     pub(super) fn queues(&self) -> Vec<(Namespace, NamespaceQueue)> {
-        let queues = self.queues.lock().expect("nothing panics while it holds the queues");
+        let queues = self.queues.locked();
         queues.iter().map(|(name, queue)| (name.clone(), queue.clone())).collect()
     }
 
     pub(super) fn queue(&self, namespace: &Namespace) -> Option<NamespaceQueue> {
-        let queues = self.queues.lock().expect("nothing panics while it holds the queues");
+        let queues = self.queues.locked();
         queues.get(namespace).cloned()
     }
 

@@ -1,6 +1,6 @@
 //! The waiters of this node's sliced calls, from the beginning of a call until its last slice.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -10,6 +10,7 @@ use tracing::warn;
 use crate::raft::base::receipt::Waiter;
 use crate::state::{LogPosition, Outcome};
 use crate::util::errors::ErrorKind;
+use crate::util::lock::Lock as _;
 
 #[derive(Debug, Default)]
 pub(crate) struct CallWaiters {
@@ -30,17 +31,17 @@ struct CallWaiter {
 
 impl CallWaiters {
     pub(super) fn add(&self, began: LogPosition, waiter: Waiter, outcome: Outcome, now: Instant) {
-        self.lock().push(CallWaiter { began, waiter, outcome, last_progress: now });
+        self.waiting.locked().push(CallWaiter { began, waiter, outcome, last_progress: now });
     }
 
     /// A slice is progress for all calls, because they run one after the other.
     pub(super) fn note_progress(&self, now: Instant) {
-        self.lock().iter_mut().for_each(|it| it.last_progress = now);
+        self.waiting.locked().iter_mut().for_each(|it| it.last_progress = now);
     }
 
     /// Adds the failed joins of one slice to the outcome of its call.
     pub(super) fn add_failed_joins(&self, began: LogPosition, failed: usize) {
-        for it in self.lock().iter_mut().filter(|it| it.began == began) {
+        for it in self.waiting.locked().iter_mut().filter(|it| it.began == began) {
             match &mut it.outcome {
                 Outcome::Applied => it.outcome = Outcome::JoinsFailed { sockets: failed },
                 Outcome::JoinsFailed { sockets } => *sockets += failed,
@@ -55,7 +56,7 @@ impl CallWaiters {
             Outcome::Applied => (it.waiter, result.clone()),
             own => (it.waiter, own),
         };
-        self.lock().extract_if(.., |it| it.began == began).map(answer).collect()
+        self.waiting.locked().extract_if(.., |it| it.began == began).map(answer).collect()
     }
 
     /// Fails the waiters that have seen no progress for `timeout`, except persistent ones.
@@ -71,16 +72,12 @@ impl CallWaiters {
     /// The error is always `Timeout`, because the cluster still finishes the call.
     fn fail(&self, must_fail: impl FnMut(&mut CallWaiter) -> bool) {
         // A waiter may run code of its caller at once, so the lock is released first.
-        let failed: Vec<_> = self.lock().extract_if(.., must_fail).collect();
+        let failed: Vec<_> = self.waiting.locked().extract_if(.., must_fail).collect();
         if !failed.is_empty() {
             let calls = failed.len();
             warn!(calls, "stopped waiting for calls for many sockets; the cluster finishes them");
         }
         failed.into_iter().for_each(|it| it.waiter.resolve(Err(ErrorKind::Timeout)));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<CallWaiter>> {
-        self.waiting.lock().expect("nothing panics while it holds the waiters")
     }
 }
 

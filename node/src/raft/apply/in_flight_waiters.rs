@@ -1,11 +1,12 @@
 //! The waiters of the proposal that this node has in flight.
 
 use std::mem;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use crate::raft::base::failure_cause::FailureCause;
 use crate::raft::base::receipt::Waiter;
 use crate::state::Incarnation;
+use crate::util::lock::Lock as _;
 
 /// The `ProposeTask` stores the waiters before it sends a proposal. The apply task takes each one
 /// when it applies its change.
@@ -32,13 +33,13 @@ impl InFlightWaiters {
         waiters: Vec<Option<Waiter>>,
     ) {
         self.fail_all(FailureCause::NotAppliedInTime);
-        *self.lock() =
+        *self.0.locked() =
             ProposalWaiters { incarnation, first_seq, unapplied: waiters.len(), waiters };
     }
 
     /// Takes the waiter of an applied change, if it has one. Changes are applied in order.
     pub(crate) fn take(&self, incarnation: Incarnation, seq: u64) -> Option<Waiter> {
-        let mut proposal = self.lock();
+        let mut proposal = self.0.locked();
         if proposal.incarnation != incarnation {
             return None;
         }
@@ -50,7 +51,7 @@ impl InFlightWaiters {
 
     /// Answers the waiters with `Timeout`, except those of persistent changes.
     pub(crate) fn time_out(&self) {
-        let mut proposal = self.lock();
+        let mut proposal = self.0.locked();
         if !proposal.waiters.iter().flatten().any(|waiter| waiter.is_persistent) {
             drop(proposal);
             return self.fail_all(FailureCause::NotAppliedInTime);
@@ -68,7 +69,7 @@ impl InFlightWaiters {
     /// Answers all remaining waiters with the error for `cause`.
     pub(crate) fn fail_all(&self, cause: FailureCause) {
         // A waiter may run code of its caller at once, so the lock is released first.
-        let ProposalWaiters { waiters, unapplied, .. } = mem::take(&mut *self.lock());
+        let ProposalWaiters { waiters, unapplied, .. } = mem::take(&mut *self.0.locked());
         if unapplied == 0 {
             return;
         }
@@ -76,10 +77,6 @@ impl InFlightWaiters {
         for waiter in waiters.into_iter().flatten() {
             waiter.resolve(Err(error));
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ProposalWaiters> {
-        self.0.lock().expect("nothing panics while it holds the waiters")
     }
 }
 

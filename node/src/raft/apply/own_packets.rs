@@ -4,9 +4,10 @@
 //! packets, and answers the receipt of each one right after it.
 
 use std::mem;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use crate::state::{Applied, Change, Effect, Effects, Outcome, Owner};
+use crate::util::lock::Lock as _;
 
 /// The packets of one ticket.
 #[derive(Debug)]
@@ -21,7 +22,7 @@ pub(crate) struct OwnPackets(Mutex<Option<(Owner, Vec<PackedRun>)>>);
 impl OwnPackets {
     /// Must be called for each proposal, before it is sent.
     pub(crate) fn set(&self, proposer: Owner, runs: Vec<PackedRun>) {
-        *self.lock() = (!runs.is_empty()).then_some((proposer, runs));
+        *self.0.locked() = (!runs.is_empty()).then_some((proposer, runs));
     }
 
     /// If `changes` are the results of the proposal in flight, replaces the result of each ticket
@@ -30,7 +31,7 @@ impl OwnPackets {
         let is_applied = |(own, runs): &mut (Owner, Vec<PackedRun>)| {
             *own == proposer && changes.last().is_some_and(|last| last.seq >= runs[0].first_seq)
         };
-        let Some((_, runs)) = self.lock().take_if(is_applied) else { return };
+        let Some((_, runs)) = self.0.locked().take_if(is_applied) else { return };
         let mut runs = runs.into_iter().peekable();
         for change in mem::take(changes) {
             let Some(run) = runs.next_if(|run| run.first_seq <= change.seq) else {
@@ -45,10 +46,6 @@ impl OwnPackets {
                 Applied { seq, outcome: change.outcome.clone(), effects }
             }));
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<(Owner, Vec<PackedRun>)>> {
-        self.0.lock().expect("nothing panics while it holds the packets")
     }
 }
 

@@ -6,10 +6,11 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use super::view::SharedState;
 use crate::state::{Applied, Change, Effect, Packet, Proposal, State};
+use crate::util::lock::Lock as _;
 
 /// Further packets get no state until earlier ones are applied. The apply task compares each of
 /// its packets with all requested ones.
@@ -43,7 +44,7 @@ impl PacketStates {
     /// Call this just before the packet is proposed.
     pub(crate) fn request(&self, packet: &Packet) -> PacketState {
         let state = PacketState::default();
-        let mut requests = self.lock();
+        let mut requests = self.requests.locked_despite_panics();
         requests.retain(|(_, position)| position.strong_count() > 0);
         if requests.len() < MAX_REQUESTS {
             requests.push_back((packet.clone(), Arc::downgrade(&state.0)));
@@ -66,7 +67,7 @@ impl PacketStates {
 
     /// Answers the requests for the packets among the results of `entry`.
     pub(super) fn answer(&self, entry: &Arc<KeptEntry>, results: &[Applied]) {
-        let mut requests = self.lock();
+        let mut requests = self.requests.locked_despite_panics();
         requests.retain(|(_, position)| position.strong_count() > 0);
         for Applied { seq, effects, .. } in results {
             if let [Effect::Packet(packet, _)] = &effects[..]
@@ -77,10 +78,6 @@ impl PacketStates {
             }
         }
         self.has_requests.store(!requests.is_empty(), Ordering::Relaxed);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(Packet, Weak<OnceLock<Position>>)>> {
-        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

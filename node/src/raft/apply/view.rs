@@ -7,12 +7,13 @@
 
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::time::Instant;
 
 use crate::raft::base::agreed_level::AgreedLevel;
 use crate::state::State;
+use crate::util::lock::Lock as _;
 
 /// The state, and a copy that all readers share until the state changes.
 ///
@@ -116,7 +117,7 @@ impl SharedState {
     fn lock(&self) -> MutexGuard<'_, StateAndCopy> {
         // A panic during a change ends consensus, and then the node. Until then the node may read
         // the state.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.locked_despite_panics()
     }
 }
 

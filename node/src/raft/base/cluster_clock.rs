@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 /// Returns milliseconds since the Unix epoch.
-pub type Clock = Arc<dyn Fn() -> u64 + Send + Sync>;
+pub(crate) type Clock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// Smaller differences are ignored, because a message between nodes may take as long.
 pub(in crate::raft) const TOLERANCE_MS: i64 = 1000;

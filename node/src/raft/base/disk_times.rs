@@ -1,11 +1,12 @@
 //! Measures how long the disk of the log takes.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::election_pace::ElectionPace;
+use crate::util::lock::Lock as _;
 use crate::util::metrics;
 
 /// A disk is slow if all its syncs take this long, for [`SLOW_PERIOD`].
@@ -35,12 +36,12 @@ impl DiskTimes {
     /// Notes that a write or a sync begins. Pass the result to [`end`](Self::end).
     pub(in crate::raft) fn begin(&self) -> Instant {
         let now = Instant::now();
-        self.lock().open.push(now);
+        self.0.locked().open.push(now);
         now
     }
 
     pub(in crate::raft) fn end(&self, began: Instant) {
-        let open = &mut self.lock().open;
+        let open = &mut self.0.locked().open;
         if let Some(at) = open.iter().position(|other| *other == began) {
             open.remove(at);
         }
@@ -48,7 +49,7 @@ impl DiskTimes {
 
     /// Notes that a sync has ended.
     pub(in crate::raft) fn note_sync(&self, began: Instant) {
-        let (took, mut times) = (began.elapsed(), self.lock());
+        let (took, mut times) = (began.elapsed(), self.0.locked());
         metrics::SYNC_DURATION.record_all([took].into_iter());
         let (count, sum) = times.slow_syncs;
         times.slow_syncs =
@@ -58,17 +59,17 @@ impl DiskTimes {
 
     /// Notes that a vote of `term` is stored.
     pub(in crate::raft) fn note_vote(&self, term: u64, began: Instant) {
-        self.lock().elections.note_vote(term, began.elapsed(), Instant::now());
+        self.0.locked().elections.note_vote(term, began.elapsed(), Instant::now());
     }
 
     /// Notes that the last election has brought a leader that grants leases.
     pub(in crate::raft) fn note_elected(&self) {
-        self.lock().elections = ElectionPace::default();
+        self.0.locked().elections = ElectionPace::default();
     }
 
     /// Resolves with true if the open operation lasts for `limit`, and with false once it has ended.
     pub(in crate::raft) async fn hangs_for(&self, limit: Duration) -> bool {
-        let oldest = || self.lock().open.first().copied();
+        let oldest = || self.0.locked().open.first().copied();
         let Some(began) = oldest() else { return false };
         while oldest() == Some(began) && began.elapsed() < limit {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -78,17 +79,17 @@ impl DiskTimes {
 
     /// Whether the last election may still be waiting for a disk.
     pub(in crate::raft) fn is_election_open(&self) -> bool {
-        self.lock().elections.is_open(Instant::now())
+        self.0.locked().elections.is_open(Instant::now())
     }
 
     /// The age of the oldest write or sync that has not ended.
     pub(in crate::raft) fn open_for(&self) -> Duration {
-        self.lock().open.first().map_or(Duration::ZERO, Instant::elapsed)
+        self.0.locked().open.first().map_or(Duration::ZERO, Instant::elapsed)
     }
 
     /// One long sync does not count, because the process may have been paused.
     pub(in crate::raft) fn is_slow(&self) -> bool {
-        let times = self.lock();
+        let times = self.0.locked();
         let (count, sum) = times.slow_syncs;
         count > 1 && sum >= SLOW_PERIOD && times.last_sync.is_some_and(|at| at.elapsed() < MEMORY)
     }
@@ -96,10 +97,6 @@ impl DiskTimes {
     /// Whether the disk explains why this node stores entries or answers calls late.
     pub(in crate::raft) fn is_holding_up(&self) -> bool {
         self.is_slow() || self.open_for() >= Duration::from_secs(1)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Times> {
-        self.0.lock().expect("no code panics under this lock")
     }
 }
 

@@ -10,7 +10,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
 use std::{fmt, mem};
 
@@ -19,6 +19,7 @@ use tracing::error;
 
 use crate::state::Outcome;
 use crate::util::errors::ErrorKind;
+use crate::util::lock::Lock as _;
 
 /// Why a change was not applied, or may not have been. The log has the exact cause: for a
 /// proposal in flight as a warning, and otherwise at level `debug`.
@@ -94,7 +95,7 @@ impl Receipt {
     }
 
     /// For an operation that needed no consensus.
-    pub fn done() -> Self {
+    pub(crate) fn done() -> Self {
         Self(ReceiptState::Answered(Ok(Outcome::Applied)))
     }
 
@@ -106,7 +107,7 @@ impl Receipt {
     }
 
     /// A receipt, and the waiter that answers it.
-    pub fn pending() -> (Waiter, Self) {
+    pub(crate) fn pending() -> (Waiter, Self) {
         let slot = Arc::new(AnswerSlot::default());
         (
             Waiter {
@@ -119,8 +120,8 @@ impl Receipt {
     }
 
     /// Whether there is no answer yet.
-    pub fn is_pending(&self) -> bool {
-        matches!(&self.0, ReceiptState::Pending(slot) if !matches!(*slot.lock(), SlotState::Answered(_)))
+    pub(crate) fn is_pending(&self) -> bool {
+        matches!(&self.0, ReceiptState::Pending(slot) if !matches!(*slot.0.locked(), SlotState::Answered(_)))
     }
 
     pub(crate) fn needs_no_consensus(&self) -> bool {
@@ -132,7 +133,7 @@ impl Receipt {
         match &self.0 {
             ReceiptState::Answered(answer) => answer.is_err(),
             ReceiptState::DoneYielding => false,
-            ReceiptState::Pending(slot) => matches!(*slot.lock(), SlotState::Answered(Err(_))),
+            ReceiptState::Pending(slot) => matches!(*slot.0.locked(), SlotState::Answered(Err(_))),
         }
     }
 
@@ -143,7 +144,7 @@ impl Receipt {
             ReceiptState::Answered(answer) => answer,
             ReceiptState::DoneYielding => Ok(Outcome::Applied),
             ReceiptState::Pending(slot) => {
-                let mut content = slot.lock();
+                let mut content = slot.0.locked();
                 match &*content {
                     SlotState::Answered(answer) => answer.clone(),
                     SlotState::Awaited(_) | SlotState::Open | SlotState::Callback(_) => {
@@ -174,7 +175,7 @@ type Callback = Box<dyn FnOnce(ChangeResult) + Send>;
 
 impl AnswerSlot {
     fn answer(&self, answer: ChangeResult) {
-        let before = mem::replace(&mut *self.lock(), SlotState::Answered(answer.clone()));
+        let before = mem::replace(&mut *self.0.locked(), SlotState::Answered(answer.clone()));
         match before {
             SlotState::Awaited(waker) => waker.wake(),
             // The callback belongs to one caller. Its panic must not stop the task that answers.
@@ -186,10 +187,6 @@ impl AnswerSlot {
             // Nobody awaits the receipt yet, or it was dropped.
             SlotState::Open | SlotState::Answered(_) => {}
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, SlotState> {
-        self.0.lock().expect("nothing panics while it holds a receipt")
     }
 }
 
@@ -237,7 +234,7 @@ impl Receipt {
             }),
             ReceiptState::Pending(slot) => {
                 let budget = ready!(coop::poll_proceed(context));
-                let mut content = slot.lock();
+                let mut content = slot.0.locked();
                 match &*content {
                     SlotState::Answered(answer) => {
                         budget.made_progress();

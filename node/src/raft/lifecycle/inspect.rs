@@ -16,7 +16,7 @@ use crate::state::State;
 
 /// The replicated state in `data_dir`: the newest snapshot, and the later entries that the log
 /// knows to be committed. A running node may know more, and keeps its data locked.
-pub async fn inspect(data_dir: &Path) -> Result<State, RaftStartError> {
+pub(crate) async fn inspect(data_dir: &Path) -> Result<State, RaftStartError> {
     Ok(read(data_dir, Entries::Committed).await?.state)
 }
 

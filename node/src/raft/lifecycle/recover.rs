@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use bytes::Bytes;
-use tracing::warn;
 
 use super::inspect::{Entries, NodeData, read};
 use super::start::start_options::RaftStartError;
@@ -23,7 +22,7 @@ const BEFORE: &str = "before-recovery";
 
 /// The result of [`recover`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RecoveredCluster {
+pub(crate) struct RecoveredCluster {
     pub sessions: usize,
     pub sockets: usize,
     /// The directory with the data that the node had before the recovery.
@@ -37,13 +36,8 @@ pub struct RecoveredCluster {
 /// Changes that a majority agreed on without this node are lost. Nodes of the old cluster must
 /// never run again with their data: both clusters would serve clients.
 ///
-/// Of damaged data, the new cluster has what precedes the damage. A warning names the damage.
-pub async fn recover(data_dir: &Path) -> Result<RecoveredCluster, RaftStartError> {
-    recover_and_report(data_dir, |damage| warn!(damage, "left out damaged data")).await
-}
-
-/// Like [`recover`], and passes each damage to `report`.
-pub(crate) async fn recover_and_report(
+/// Of damaged data, the new cluster has what precedes the damage. `report` gets each damage.
+pub(crate) async fn recover(
     data_dir: &Path,
     report: impl Fn(&str),
 ) -> Result<RecoveredCluster, RaftStartError> {

@@ -47,7 +47,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 impl Raft {
     /// The members of the raft group, as far as this node knows. Empty until it has a cluster.
-    pub fn members(&self) -> Vec<GroupMember> {
+    pub(crate) fn members(&self) -> Vec<GroupMember> {
         let shared = &self.shared;
         // Clone at once: openraft's core task blocks while a metric is borrowed.
         let metrics = shared.consensus.metrics().borrow_watched().clone();

@@ -36,6 +36,7 @@ use crate::raft::storage::Storage;
 use crate::raft::storage::identity::Identity;
 use crate::raft::storage::log::SyncWaiter;
 use crate::state::{FeatureLevel, NodeId, NodeStatus};
+use crate::util::lock::Lock as _;
 
 /// The settings and handles that all tasks of consensus use. Each part that changes guards itself.
 ///
@@ -122,7 +123,7 @@ impl RaftShared {
     }
 
     pub(crate) fn callers(&self) -> MutexGuard<'_, Callers> {
-        self.callers.lock().expect("no code panics under this lock")
+        self.callers.locked()
     }
 
     pub(crate) fn has_lease(&self) -> bool {

@@ -21,6 +21,7 @@ use super::sender_threads::SenderThreads;
 use super::transfers::Transfers;
 use crate::raft::base::agreed_level::AgreedLevel;
 use crate::state::NodeId;
+use crate::util::lock::Lock as _;
 use crate::util::net::{Dialer, Progress};
 
 pub(crate) const CLUSTER_KEY: &str = "flotilla-cluster";
@@ -133,20 +134,20 @@ impl ClientPool {
     }
 
     pub(crate) fn roles(&self) -> MutexGuard<'_, Roles> {
-        self.roles.lock().expect("no code panics under this lock")
+        self.roles.locked()
     }
 
     pub(crate) fn reply_times(&self) -> MutexGuard<'_, ReplyTimes> {
-        self.reply_times.lock().expect("no code panics under this lock")
+        self.reply_times.locked()
     }
 
     pub(crate) fn rivals(&self) -> MutexGuard<'_, Rivals> {
-        self.rivals.lock().expect("no code panics under this lock")
+        self.rivals.locked()
     }
 
     /// Drops the channels for replication if they must move to or from the sender threads.
     pub(crate) fn note_members(&self, members: usize) {
-        let mut channels = self.channels.lock().expect("no code panics under this lock");
+        let mut channels = self.channels.locked();
         let were_used = self.senders.are_used();
         self.senders.set_members(members);
         if self.senders.are_used() != were_used {
@@ -155,17 +156,17 @@ impl ClientPool {
     }
 
     pub(crate) fn learn(&self, node: NodeId, address: &str) {
-        let mut addresses = self.addresses.lock().expect("no code panics under this lock");
+        let mut addresses = self.addresses.locked();
         addresses.insert(node, address.to_owned());
     }
 
     pub(crate) fn has_learned(&self, node: NodeId, address: &str) -> bool {
-        let addresses = self.addresses.lock().expect("no code panics under this lock");
+        let addresses = self.addresses.locked();
         addresses.get(&node).is_some_and(|known| known == address)
     }
 
     fn address(&self, node: NodeId, otherwise: &str) -> String {
-        let addresses = self.addresses.lock().expect("no code panics under this lock");
+        let addresses = self.addresses.locked();
         addresses.get(&node).map_or_else(|| otherwise.to_owned(), Clone::clone)
     }
 
@@ -242,7 +243,7 @@ impl ClientPool {
     }
 
     fn channel(&self, address: &str, kind: ConnectionKind) -> io::Result<WatchedChannel> {
-        let mut channels = self.channels.lock().expect("no code panics under this lock");
+        let mut channels = self.channels.locked();
         if channels.len() >= MAX_CHANNELS {
             // Channels in use stay open until their clients are dropped.
             channels.clear();

@@ -3,13 +3,14 @@
 //! Sending is the part of the leader's work that grows with each follower. On the consensus
 //! thread, it would make nine nodes carry about half as many emits as three.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use tokio::runtime::Handle;
 use tracing::warn;
 
 use crate::raft::base::threads::OwnThreads;
 use crate::util::interim_log;
+use crate::util::lock::Lock as _;
 
 /// In a smaller cluster, waking another thread costs about as much as it saves.
 const MIN_MEMBERS: usize = 5;
@@ -38,20 +39,20 @@ impl Pool {
 impl SenderThreads {
     /// Without this call, or with a single core, no thread starts.
     pub(crate) fn use_cores(&self, cores: usize) {
-        self.lock().max_threads = if cores > 1 { cores } else { 0 };
+        self.0.locked().max_threads = if cores > 1 { cores } else { 0 };
     }
 
     pub(super) fn set_members(&self, members: usize) {
-        self.lock().members = members;
+        self.0.locked().members = members;
     }
 
     pub(super) fn are_used(&self) -> bool {
-        self.lock().is_used()
+        self.0.locked().is_used()
     }
 
     /// The runtime for a new connection to a follower. `None` means the caller's.
     pub(super) fn assign(&self) -> Option<Handle> {
-        let mut pool = self.lock();
+        let mut pool = self.0.locked();
         if !pool.is_used() {
             return None;
         }
@@ -69,12 +70,8 @@ impl SenderThreads {
 
     /// Ends the connections, whose streams keep the log open. No thread starts afterwards.
     pub(crate) fn stop(&self) {
-        let pool = std::mem::take(&mut *self.lock());
+        let pool = std::mem::take(&mut *self.0.locked());
         pool.threads.into_iter().for_each(OwnThreads::shutdown_background);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Pool> {
-        self.0.lock().expect("no code panics under this lock")
     }
 }
 
@@ -89,7 +86,7 @@ mod tests {
             senders.use_cores(cores);
             senders.set_members(members);
             assert!((1..members).all(|_| senders.assign().is_some() == (threads > 0)));
-            assert_eq!(senders.lock().threads.len(), threads);
+            assert_eq!(senders.0.locked().threads.len(), threads);
             senders.stop();
             assert!(senders.assign().is_none());
         }

@@ -8,13 +8,14 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use flotilla_proto::raft as proto;
 use tokio::time::Instant;
 
 use crate::state::NodeId;
+use crate::util::lock::Lock as _;
 use crate::util::net::Progress;
 
 /// A transfer is under way if its bytes have moved within this time.
@@ -109,7 +110,7 @@ impl Transfers {
     ) -> Arc<SnapshotTransfer> {
         let bytes = AtomicU64::new(0);
         let transfer = Arc::new(SnapshotTransfer { receiver, bytes, total_bytes, progress });
-        let mut snapshots = lock(&self.snapshots);
+        let mut snapshots = self.snapshots.locked();
         snapshots.retain(|transfer| transfer.strong_count() > 0);
         snapshots.push(Arc::downgrade(&transfer));
         transfer
@@ -117,7 +118,7 @@ impl Transfers {
 
     /// The snapshots that move now, or that their receiver installs.
     pub(crate) fn snapshots(&self) -> Vec<CatchUp> {
-        let snapshots = lock(&self.snapshots);
+        let snapshots = self.snapshots.locked();
         let under_way = snapshots.iter().filter_map(Weak::upgrade).filter_map(|transfer| {
             let SnapshotTransfer { receiver: node, total_bytes, .. } = *transfer;
             let bytes = transfer.bytes.load(Ordering::Relaxed);
@@ -140,12 +141,12 @@ impl Transfers {
             let proto::CatchUp { node, bytes, total_bytes } = *member;
             CatchUp { node, bytes, total_bytes }
         });
-        *lock(&self.reported) = Some((members.collect(), now + lifetime));
+        *self.reported.locked() = Some((members.collect(), now + lifetime));
     }
 
     /// The members that catch up, according to the leader.
     pub(crate) fn reported(&self) -> Vec<CatchUp> {
-        match &*lock(&self.reported) {
+        match &*self.reported.locked() {
             Some((members, until)) if Instant::now() < *until => members.clone(),
             Some(_) | None => Vec::new(),
         }
@@ -158,10 +159,6 @@ impl Transfers {
     pub(crate) fn oldest_kept(&self) -> u64 {
         self.oldest_kept.load(Ordering::Relaxed)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no code panics under this lock")
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use crate::raft::base::planted::ParcelBug;
 use crate::raft::network::client_pool::ParcelClient;
 use crate::raft::network::wire::decode_change;
 use crate::state::{Effect, Keepers, NodeId, Owner};
+use crate::util::lock::Lock as _;
 use crate::util::metrics;
 use crate::util::net::Progress;
 use crate::util::ticks::every;
@@ -113,13 +114,14 @@ impl Parcels {
         bytes: usize,
     ) -> Result<(), Status> {
         let (mut client, progress) = self.client(keeper)?;
-        let mut patience = self.lock().patience.with(keeper) + PATIENCE_FOR_A_BYTE * bytes as u32;
+        let mut patience =
+            self.inner.locked().patience.with(keeper) + PATIENCE_FOR_A_BYTE * bytes as u32;
         if bytes >= LARGE_PARCEL_BYTES {
             patience += FIRST_RECEIPT;
         }
         let sent = Instant::now();
         let kept = progress.unless_stalled(patience, self.stall_limit(), client.keep(parcel)).await;
-        self.lock().patience.note(keeper, sent.elapsed());
+        self.inner.locked().patience.note(keeper, sent.elapsed());
         kept.ok_or_else(|| Status::deadline_exceeded("timeout"))?.map(drop)
     }
 
@@ -159,13 +161,15 @@ impl Parcels {
         parts: &[proto::Wanted],
     ) -> Vec<Vec<Bytes>> {
         holders.retain(|holder| *holder != self.client_pool.me);
-        holders.sort_by_cached_key(|holder| self.lock().choice.is_avoided(*holder, Instant::now()));
+        holders.sort_by_cached_key(|holder| {
+            self.inner.locked().choice.is_avoided(*holder, Instant::now())
+        });
         let mut found = vec![Vec::new(); parts.len()];
         let missing_from = |found: &[Vec<Bytes>], start: usize| {
             (start..found.len()).find(|at| found[*at].is_empty())
         };
         let (mut unasked, mut calls) = (VecDeque::from(holders.clone()), Vec::new());
-        let patience = |holder| ticks_of(self.lock().patience.with(holder));
+        let patience = |holder| ticks_of(self.inner.locked().patience.with(holder));
         let began = Instant::now();
         let note_progress = || {
             if began.elapsed() > SLOW_FETCH {
@@ -200,7 +204,7 @@ impl Parcels {
                                 }
                             }
                             if holder != holders[0] {
-                                self.lock().choice.avoid(holders[0], Instant::now());
+                                self.inner.locked().choice.avoid(holders[0], Instant::now());
                             }
                             if let Some(next) = missing_from(&found, end) {
                                 unasked.extend(calls.drain(..).map(|call| call.holder));
@@ -252,7 +256,7 @@ impl Parcels {
             let (request, sent) =
                 (proto::FetchRequest { parts: parts[start..].to_vec() }, Instant::now());
             let fetched = client?.0.fetch(request).await?.into_inner().parts;
-            self.lock().patience.note(holder, sent.elapsed());
+            self.inner.locked().patience.note(holder, sent.elapsed());
             if fetched.is_empty() {
                 Err(Status::internal("the reply has no part"))
             } else {
@@ -270,7 +274,7 @@ impl Parcels {
 
     fn avoid(&self, node: NodeId, status: &Status) {
         debug!(node, %status, "a call about parcels has failed");
-        self.lock().choice.avoid(node, Instant::now());
+        self.inner.locked().choice.avoid(node, Instant::now());
     }
 }
 

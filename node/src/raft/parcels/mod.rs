@@ -22,7 +22,7 @@ mod packing;
 mod patience;
 mod store;
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -40,6 +40,7 @@ use super::network::wire::encode_change;
 use crate::state::{
     Change, FeatureLevel, Keepers, NodeId, NodeIds, NodeStatus, Owner, Proposal, State,
 };
+use crate::util::lock::Lock as _;
 use crate::util::metrics;
 use crate::util::net::Progress;
 use crate::util::ticks::every;
@@ -154,7 +155,7 @@ impl Parcels {
     }
 
     pub(super) fn stats(&self) -> ParcelStats {
-        let inner = self.lock();
+        let inner = self.inner.locked();
         ParcelStats { stored_bytes: inner.store.bytes(), ..inner.stats.clone() }
     }
 
@@ -181,7 +182,7 @@ impl Parcels {
             return Vec::new();
         }
         metrics::PARCEL_PACKETS_SENT.add(count);
-        let stats = &mut self.lock().stats;
+        let stats = &mut self.inner.locked().stats;
         (stats.sent, stats.keepers) = (stats.sent + 1, keepers.to_vec());
         packing.replace(proposal, number, &keepers)
     }
@@ -214,7 +215,7 @@ impl Parcels {
         let (me, leader) = (self.client_pool.me, self.client_pool.roles().leader);
         // A parcel survives as many failures as the log does.
         let count = (self.client_pool.roles().voters.len() / 2).clamp(1, 2);
-        let mut inner = self.lock();
+        let mut inner = self.inner.locked();
         let keepers = self.view.read_state(|state| {
             let serving = state.nodes().filter(|(_, row)| row.status == NodeStatus::Alive);
             let others = serving.map(|(node, _)| node).filter(|node| *node != me);
@@ -229,7 +230,7 @@ impl Parcels {
     /// Puts a parcel into the store. Returns false if that is full.
     pub(super) fn keep(&self, parcel: proto::Parcel) -> bool {
         let (id, max_bytes) = (ParcelId::from_wire(parcel.id), self.settings.store_bytes);
-        let mut inner = self.lock();
+        let mut inner = self.inner.locked();
         inner.last_stored = Some(Instant::now());
         self.stored.notify_one();
         inner.store.insert(id, parcel.first_seq, parcel.packets, max_bytes)
@@ -238,7 +239,7 @@ impl Parcels {
     /// Gives the other nodes time to fetch the newest parcel, before this node stops. Its other
     /// holders may be stopping too.
     pub(super) async fn linger(&self) {
-        let last_stored = self.lock().last_stored;
+        let last_stored = self.inner.locked().last_stored;
         let Some(stored) = last_stored else { return };
         tokio::time::sleep_until(stored + self.lease.min(MAX_LINGER)).await;
         // This node renews no lease any more, so only its own connections show a slow fetch.
@@ -270,7 +271,11 @@ impl Parcels {
 
     /// Empty if this node does not have the parcel.
     fn stored_packets(&self, wanted: &proto::Wanted) -> Vec<Bytes> {
-        self.lock().store.get(ParcelId::from_wire(wanted.id), &wanted.numbers).unwrap_or_default()
+        self.inner
+            .locked()
+            .store
+            .get(ParcelId::from_wire(wanted.id), &wanted.numbers)
+            .unwrap_or_default()
     }
 
     /// Drops old parcels. They age only while this node has a lease: without a leader, other nodes
@@ -280,7 +285,7 @@ impl Parcels {
         loop {
             self.stored.notified().await;
             let (mut ticks, mut skipped) = (every(SWEEP_INTERVAL), 0);
-            while self.lock().store.bytes() > 0 {
+            while self.inner.locked().store.bytes() > 0 {
                 ticks.tick().await;
                 let slow_fetch = &self.client_pool.transfers.any_slow_fetch;
                 let is_slow = slow_fetch.has_moved_within(self.lease / 3);
@@ -289,16 +294,12 @@ impl Parcels {
                     let (state, max_bytes) = (self.view.load(), self.settings.store_bytes);
                     let is_decided = |sender, first_seq| is_decided(&state, sender, first_seq);
                     let max_age = self.longest_stall + self.lease;
-                    let dropped = self.lock().store.sweep(max_age, max_bytes, is_decided);
+                    let dropped = self.inner.locked().store.sweep(max_age, max_bytes, is_decided);
                     // After the lock, because freeing them takes a while.
                     drop(dropped);
                 }
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("nothing panics while it holds the parcels")
     }
 }
 

@@ -6,8 +6,8 @@
 //! moment.
 
 use std::pin::pin;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep_until};
 use super::batch_timing::{Destination, NextBatch, Proposer};
 use super::queue::ChangeQueue;
 use crate::util::fairness::yield_to_ready;
+use crate::util::lock::Lock as _;
 
 #[derive(Debug)]
 pub(crate) struct Batcher {
@@ -48,24 +49,24 @@ impl Batcher {
             return yield_to_ready().await;
         }
         let burst = async {
-            let expected = self.lock().expected_of(Proposer::OWN);
+            let expected = self.next.locked().expected_of(Proposer::OWN);
             queue.wait_for_changes(expected as usize).await;
         };
         self.wait(Proposer::OWN, destination, burst).await;
         let changes = u32::try_from(queue.size().0).unwrap_or(u32::MAX);
-        self.lock().note_sent(Proposer::OWN, changes, Instant::now());
+        self.next.locked().note_sent(Proposer::OWN, changes, Instant::now());
     }
 
     /// Waits until another node's proposal may be written to this node's log.
     pub(crate) async fn wait_for_remote_batch(&self, proposer: Proposer, changes: u32) {
         self.wait(proposer, Destination::ReplicatedLog, std::future::ready(())).await;
-        self.lock().note_sent(proposer, changes, Instant::now());
+        self.next.locked().note_sent(proposer, changes, Instant::now());
     }
 
     /// Notes that this node's clients got the answers to a proposal. Their next burst is expected
     /// from now on, however long the commit took.
     pub(super) fn note_answered(&self, changes: u32) {
-        self.lock().expect_again(Proposer::OWN, changes, Instant::now());
+        self.next.locked().expect_again(Proposer::OWN, changes, Instant::now());
     }
 
     /// Waits until the batch leaves. `arrived` resolves when all changes of the proposer are
@@ -73,13 +74,13 @@ impl Batcher {
     /// waiting.
     async fn wait(&self, proposer: Proposer, to: Destination, arrived: impl Future<Output = ()>) {
         let (window, released) = {
-            let mut next = self.lock();
+            let mut next = self.next.locked();
             (next.open(to, Instant::now()), self.released.notified())
         };
         let mut released = pin!(released);
         let complete = async {
             arrived.await;
-            if !self.lock().add(proposer) {
+            if !self.next.locked().add(proposer) {
                 std::future::pending().await
             } else if window.earliest > Instant::now() {
                 sleep_until(window.earliest).await;
@@ -97,16 +98,12 @@ impl Batcher {
             // lets those tasks finish. It saves a seventh of the median latency of `dm`.
             tokio::task::yield_now().await;
         }
-        let mut next = self.lock();
+        let mut next = self.next.locked();
         // Another caller may have been faster.
         if released.now_or_never().is_none() {
             next.release(Instant::now());
             self.released.notify_waiters();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, NextBatch> {
-        self.next.lock().expect("nothing panics while it holds the next batch")
     }
 }
 

@@ -104,7 +104,7 @@ impl ProposalQueue {
     }
 
     /// Proposes the deferrable changes now.
-    pub fn flush(&self) {
+    pub(crate) fn flush(&self) {
         self.queue.flush();
     }
 
@@ -188,7 +188,7 @@ impl ProposalQueue {
     }
 
     /// The number of queued changes, and their size in bytes.
-    pub fn queued(&self) -> (usize, usize) {
+    pub(crate) fn queued(&self) -> (usize, usize) {
         self.queue.size()
     }
 

@@ -17,6 +17,7 @@ use crate::raft::base::receipt::{Receipt, Waiter};
 use crate::raft::network::wire::max_change_wire_bytes;
 use crate::state::{Change, FeatureLevel, SocketId};
 use crate::util::errors::ErrorKind;
+use crate::util::lock::Lock as _;
 
 thread_local! {
     /// Applies to all changes that this thread proposes. Those of a worker pass through the server
@@ -73,7 +74,7 @@ pub(super) struct OpenGroup<'a> {
 
 impl Drop for OpenGroup<'_> {
     fn drop(&mut self) {
-        let must_wake = self.queue.lock().close_group();
+        let must_wake = self.queue.contents.locked().close_group();
         if must_wake {
             self.queue.filled.notify_one();
         }
@@ -150,7 +151,7 @@ impl ChangeQueue {
         let bytes = max_change_wire_bytes(&change);
         let now = Instant::now();
         let deadline = now + self.limits.timeout;
-        let mut queue = self.lock();
+        let mut queue = self.contents.locked();
         if let Err(cause) = queue.admit((1, bytes), accept, &self.limits) {
             drop(queue);
             let error = cause.report_change(&change);
@@ -201,7 +202,7 @@ impl ChangeQueue {
         let (all, receipts): (Vec<_>, Vec<_>) = (1..).zip(changes).map(queue_one).unzip();
         let Some(first) = all.first() else { return Ok(receipts) };
         let bytes = all.iter().map(|queued| queued.bytes).sum();
-        let mut queue = self.lock();
+        let mut queue = self.contents.locked();
         if let Err(cause) = queue.admit((count, bytes), AcceptPolicy::IfOpen, &self.limits) {
             drop(queue);
             return Err(cause.report_change(&first.change));
@@ -231,7 +232,7 @@ impl ChangeQueue {
 
     /// Proposes the deferrable changes now.
     pub(super) fn flush(&self) {
-        let was_deferred = self.lock().end_deferral();
+        let was_deferred = self.contents.locked().end_deferral();
         if was_deferred {
             self.filled.notify_one();
         }
@@ -239,7 +240,7 @@ impl ChangeQueue {
 
     /// See [`ProposalQueue::withdraw`](super::ProposalQueue::withdraw).
     pub(super) fn withdraw(&self, socket: SocketId) -> bool {
-        let Some(queued) = self.lock().withdraw(socket) else { return false };
+        let Some(queued) = self.contents.locked().withdraw(socket) else { return false };
         refuse(queued, FailureCause::Withdrawn);
         true
     }
@@ -249,16 +250,16 @@ impl ChangeQueue {
     }
 
     pub(super) fn open(&self) {
-        self.lock().open();
+        self.contents.locked().open();
     }
 
     pub(super) fn is_fenced(&self) -> bool {
-        matches!(self.lock().admission(), Admission::Starting | Admission::Fenced)
+        matches!(self.contents.locked().admission(), Admission::Starting | Admission::Fenced)
     }
 
     /// If the queue is open, refuses queued and new changes with `NoQuorum`, unless they persist.
     pub(super) fn fence(&self) {
-        let refused = self.lock().fence();
+        let refused = self.contents.locked().fence();
         for queued in refused {
             refuse(queued, FailureCause::Fenced);
         }
@@ -266,7 +267,7 @@ impl ChangeQueue {
 
     /// Refuses new changes. Queued changes are still proposed.
     pub(super) fn close(&self) {
-        let mut queue = self.lock();
+        let mut queue = self.contents.locked();
         queue.close();
         if !queue.is_empty() {
             self.idle.send_replace(false);
@@ -289,7 +290,7 @@ impl ChangeQueue {
 
     /// Whether nothing is queued or in flight, and the queue would accept `change`.
     pub(super) fn is_idle_and_accepts(&self, change: &Change) -> bool {
-        let queue = self.lock();
+        let queue = self.contents.locked();
         queue.admission() == Admission::Open
             && queue.is_empty()
             && *self.idle.borrow()
@@ -297,17 +298,17 @@ impl ChangeQueue {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        let queue = self.lock();
+        let queue = self.contents.locked();
         queue.is_empty() && *self.idle.borrow()
     }
 
     /// The number of queued changes, and their size in bytes.
     pub(super) fn size(&self) -> (usize, usize) {
-        self.lock().size()
+        self.contents.locked().size()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.lock().is_empty()
+        self.contents.locked().is_empty()
     }
 
     /// Waits until the outcome of all changes of a closed queue is known.
@@ -318,7 +319,7 @@ impl ChangeQueue {
 
     /// The caller has no proposal in flight.
     pub(super) fn mark_idle_if_empty(&self) {
-        let queue = self.lock();
+        let queue = self.contents.locked();
         if queue.is_empty() {
             self.idle.send_replace(true);
         }
@@ -326,7 +327,7 @@ impl ChangeQueue {
 
     /// Waits until `count` changes are queued.
     pub(super) async fn wait_for_changes(&self, count: usize) {
-        self.lock().wake_at(count);
+        self.contents.locked().wake_at(count);
         while self.size().0 < count {
             self.filled.notified().await;
         }
@@ -334,12 +335,12 @@ impl ChangeQueue {
 
     /// Until when the queued changes may wait, if all of them are deferrable.
     pub(super) fn deferred_until(&self, now: Instant) -> Option<Instant> {
-        self.lock().deferred_until(now)
+        self.contents.locked().deferred_until(now)
     }
 
     /// Refuses the changes whose deadline has passed. Returns the deadline of the next one.
     pub(super) fn expire(&self, now: Instant) -> Option<Instant> {
-        let mut queue = self.lock();
+        let mut queue = self.contents.locked();
         let expired = queue.take_expired(now);
         let next = queue.next_deadline();
         drop(queue);
@@ -352,7 +353,7 @@ impl ChangeQueue {
     /// Takes the changes of the next log entry. This changes `idle` under the same lock, so that a
     /// drain finds each change either queued or in flight.
     pub(super) fn take(&self) -> Vec<QueuedChange> {
-        let mut queue = self.lock();
+        let mut queue = self.contents.locked();
         let batch = queue.take_batch();
         self.idle.send_replace(batch.is_empty() && queue.is_empty());
         batch
@@ -360,19 +361,15 @@ impl ChangeQueue {
 
     /// Waits while all queued changes belong to an open group.
     pub(super) async fn wait_for_group(&self) {
-        while self.lock().await_group() {
+        while self.contents.locked().await_group() {
             self.filled.notified().await;
         }
     }
 
     pub(super) fn group(&self) -> OpenGroup<'_> {
-        let _only_one = self.group.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        self.lock().open_group();
+        let _only_one = self.group.locked_despite_panics();
+        self.contents.locked().open_group();
         OpenGroup { queue: self, _only_one }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, QueueContents> {
-        self.contents.lock().expect("nothing panics while it holds the queue")
     }
 }
 

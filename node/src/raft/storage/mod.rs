@@ -29,6 +29,7 @@ use super::base::planted::{Planted, PlantedBug};
 use super::base::types::Snapshot;
 use super::config::Durability;
 use crate::util::errors::FULL_DISK_REMEDY;
+use crate::util::lock::Lock as _;
 use crate::util::system;
 use identity::{DataState, Identity};
 use log::{LogStore, MemoryLog, OnDamage};
@@ -54,6 +55,7 @@ impl MemoryDisk {
     }
 
     /// A disk on which log entries are durable only `sync_time` after they were written.
+    #[cfg(feature = "planted-bugs")]
     pub fn slow(sync_time: Duration) -> Self {
         Self { log: MemoryLog::slow(sync_time), ..Self::default() }
     }
@@ -66,6 +68,7 @@ impl MemoryDisk {
 
     /// Gives a bug to the process that uses this disk. Without the feature `planted-bugs`, the
     /// bug has no effect.
+    #[cfg(feature = "planted-bugs")]
     pub fn with_planted_bug(self, planted: Option<PlantedBug>) -> Self {
         Self { planted: Planted(planted), ..self }
     }
@@ -76,6 +79,7 @@ impl MemoryDisk {
 
     /// Simulates a crash of the machine: removes all writes that were not durable, and returns how
     /// many there were.
+    #[cfg(feature = "planted-bugs")]
     pub fn crash(&self) -> usize {
         self.log.crash()
     }
@@ -141,9 +145,7 @@ impl Storage {
     pub(crate) fn stored_identity(&self) -> io::Result<Option<Identity>> {
         match self {
             Self::Directory { path, .. } => Identity::read(path),
-            Self::Memory(disk) => {
-                Ok(disk.identity.lock().expect("no code panics under this lock").clone())
-            }
+            Self::Memory(disk) => Ok(disk.identity.locked().clone()),
         }
     }
 
@@ -156,7 +158,7 @@ impl Storage {
         let (path, durability) = match self {
             Self::Directory { path, durability } => (path, *durability),
             Self::Memory(disk) => {
-                let mut identity = disk.identity.lock().expect("no code panics under this lock");
+                let mut identity = disk.identity.locked();
                 return Ok(identity.get_or_insert_with(|| Identity::new(None)).clone());
             }
         };
@@ -244,8 +246,7 @@ impl Storage {
         match self {
             Self::Directory { path, .. } => identity.write(path),
             Self::Memory(disk) => {
-                *disk.identity.lock().expect("no code panics under this lock") =
-                    Some(identity.clone());
+                *disk.identity.locked() = Some(identity.clone());
                 Ok(())
             }
         }

@@ -19,6 +19,7 @@ use super::private_directory;
 use crate::raft::base::types::{Snapshot, SnapshotMeta};
 use crate::raft::network::wire::{meta_from_wire, meta_to_wire};
 use crate::state::{DecodeError, State};
+use crate::util::lock::Lock as _;
 use crate::util::system;
 
 /// Where snapshots are stored. Clones use the same storage.
@@ -74,7 +75,7 @@ impl Snapshots {
                 blocking(move || write(&directory, &snapshot, origin)).await
             }
             Self::Memory(newest) | Self::Simulated(newest) => {
-                *newest.lock().expect("nothing panics while it holds a snapshot") = Some(snapshot);
+                *newest.locked() = Some(snapshot);
                 Ok(())
             }
         }
@@ -88,9 +89,7 @@ impl Snapshots {
                 let directory = directory.clone();
                 blocking(move || read_newest(&directory)).await
             }
-            Self::Memory(newest) | Self::Simulated(newest) => {
-                Ok(newest.lock().expect("nothing panics while it holds a snapshot").clone())
-            }
+            Self::Memory(newest) | Self::Simulated(newest) => Ok(newest.locked().clone()),
         }
     }
 

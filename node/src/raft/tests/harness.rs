@@ -149,8 +149,11 @@ impl TestNode {
         let raft = start_raft(options).await.unwrap();
         let server = TaskTracker::new();
         let stop = CancellationToken::new();
-        let serving =
-            net::serve(net::tcp_incoming(listener), raft.routes(), stop.clone().cancelled_owned());
+        let serving = net::serve(
+            net::incoming_with_tls(listener, None),
+            raft.routes(),
+            stop.clone().cancelled_owned(),
+        );
         server.spawn_on(
             async move {
                 serving.await.unwrap();

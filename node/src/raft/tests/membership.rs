@@ -149,10 +149,10 @@ async fn recovered_survivor_forms_a_new_cluster_with_its_state() {
     }
     let (_term, last) = last_entry(&machines.data_dir(2)).await.unwrap().unwrap();
     assert!(last >= inspect(&machines.data_dir(2)).await.unwrap().index());
-    let recovered = recover(&machines.data_dir(2)).await.unwrap();
+    let recovered = recover(&machines.data_dir(2), |_damage| {}).await.unwrap();
     assert_eq!(recovered.sessions, 1);
     assert!(recovered.before.join("log").is_dir());
-    let error = recover(&machines.data_dir(2)).await.unwrap_err();
+    let error = recover(&machines.data_dir(2), |_damage| {}).await.unwrap_err();
     assert!(format!("{error:?}").contains("move it away"), "{error:?}");
     let survivor = machines.start(2).await;
     survivor.ready().await;

@@ -200,7 +200,7 @@ async fn single_node_with_a_shortened_log_starts_only_after_a_recovery() {
     file.set_len(file.metadata().unwrap().len() - 200).unwrap();
     let error = start_raft(machines.options(0, Dialer::tcp())).await.unwrap_err();
     assert!(matches!(error, RaftStartError::Damaged { .. }), "{error:?}");
-    recover(&machines.data_dir(0)).await.unwrap();
+    recover(&machines.data_dir(0), |_damage| {}).await.unwrap();
     machines.start_all().await.remove(0).kill().await;
 }
 

@@ -14,6 +14,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
+use crate::util::lock::Lock as _;
+
 /// The permits of all nodes together. Their changes take a few milliseconds to apply.
 const CLUSTER_PERMITS: usize = 1024;
 
@@ -70,7 +72,7 @@ impl ConnectGate {
     }
 
     fn queue(&self) -> MutexGuard<'_, GateQueue> {
-        self.queue.lock().expect("nothing panics under this lock")
+        self.queue.locked()
     }
 }
 

@@ -2,18 +2,25 @@
 //!
 //! A call cannot name its handler, so a thread-local value has the calls of the code that runs now.
 //! The node swaps it around each poll of an event's handler. In any other task, it lasts until
-//! another task makes a call on this thread.
+//! another task makes a call on this thread, and it forgets a failure after a moment.
 
 use std::cell::Cell;
 use std::mem::take;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::task;
+use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::error::Error;
 use crate::util::errors::{ErrorKind, WithCauses};
 use crate::util::limits::WarningLimit;
+use crate::util::lock::Lock as _;
+
+/// In a task that is no handler, an older failure belongs to other work, as in a loop that emits
+/// ticks and also sends acks.
+const FAILURE_MEMORY: Duration = Duration::from_secs(1);
 
 /// The calls of one handler since its last ack.
 #[derive(Clone, Default)]
@@ -30,6 +37,7 @@ pub(in crate::server) struct Unawaited(Arc<Mutex<Outcomes>>);
 struct Outcomes {
     pending: usize,
     first_failure: Option<ErrorKind>,
+    last_failure_at: Option<Instant>,
     acks: Vec<Box<dyn FnOnce(Option<ErrorKind>) + Send>>,
 }
 
@@ -50,6 +58,9 @@ fn with_current<R: Default>(change: impl FnOnce(&mut HandlerCalls) -> R) -> R {
         let mut current = cell.take();
         if !current.is_handler && current.task != task::try_id() {
             current = Current { task: task::try_id(), ..Current::default() };
+        }
+        if !current.is_handler {
+            current.calls.unawaited.iter().for_each(Unawaited::forget_old_failure);
         }
         let result = change(&mut current.calls);
         cell.set(current);
@@ -84,12 +95,15 @@ impl HandlerCalls {
 /// Counts a call that the running code has dropped. The result must get the call's failure, if any.
 pub(in crate::server) fn begin_unawaited() -> impl FnOnce(Option<ErrorKind>) + Send {
     let unawaited = with_current(|calls| calls.unawaited.get_or_insert_default().clone());
-    unawaited.lock().pending += 1;
+    unawaited.0.locked().pending += 1;
     move |failure| {
-        let mut outcomes = unawaited.lock();
+        let mut outcomes = unawaited.0.locked();
         outcomes.pending -= 1;
         let loss = failure.filter(|kind| is_loss(*kind));
         outcomes.first_failure = outcomes.first_failure.or(loss);
+        if loss.is_some() {
+            outcomes.last_failure_at = Some(Instant::now());
+        }
         if outcomes.pending == 0 {
             let (acks, failure) = (take(&mut outcomes.acks), outcomes.first_failure);
             drop(outcomes);
@@ -106,7 +120,7 @@ pub(crate) fn withhold_ack() {
 /// The calls on which an ack depends. `None` if all have succeeded.
 pub(in crate::server) fn take_unawaited() -> Option<Unawaited> {
     with_current(|calls| calls.unawaited.take()).filter(|unawaited| {
-        let outcomes = unawaited.lock();
+        let outcomes = unawaited.0.locked();
         outcomes.pending > 0 || outcomes.first_failure.is_some()
     })
 }
@@ -139,19 +153,22 @@ pub(in crate::server) fn log_unawaited(error: &Error) {
 }
 
 impl Unawaited {
+    fn forget_old_failure(&self) {
+        let mut outcomes = self.0.locked();
+        if outcomes.last_failure_at.take_if(|at| at.elapsed() > FAILURE_MEMORY).is_some() {
+            outcomes.first_failure = None;
+        }
+    }
+
     /// Calls `send` with the first failure when all calls have ended.
     pub(in crate::server) fn then(self, send: impl FnOnce(Option<ErrorKind>) + Send + 'static) {
-        let mut outcomes = self.lock();
+        let mut outcomes = self.0.locked();
         if outcomes.pending > 0 {
             return outcomes.acks.push(Box::new(send));
         }
         let failure = outcomes.first_failure;
         drop(outcomes);
         send(failure);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Outcomes> {
-        self.0.lock().expect("nothing panics while it counts")
     }
 }
 
@@ -176,6 +193,17 @@ mod tests {
             finish(failure);
         }
         assert_eq!(acks.try_recv(), Ok(Some(ErrorKind::NoQuorum)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_handler_remembers_an_old_failure() {
+        let mut handler = HandlerCalls::default();
+        handler.follow(withhold_ack);
+        withhold_ack();
+        tokio::time::advance(2 * FAILURE_MEMORY).await;
+        begin_unawaited()(None);
+        assert!(take_unawaited().is_none());
+        assert!(handler.follow(take_unawaited).is_some());
     }
 
     #[tokio::test]

@@ -60,19 +60,14 @@ impl<H: Clone> Listeners<H> {
         id
     }
 
-    /// Removes and returns one listener, or all if `id` is `None`.
-    pub(crate) fn remove(&mut self, id: Option<ListenerId>) -> Self {
-        let Some(id) = id else { return std::mem::take(self) };
+    /// Removes and returns a listener. The result is empty if the listener did not exist.
+    pub(crate) fn remove(&mut self, id: ListenerId) -> Self {
         let index = self.0.iter().position(|listener| listener.id == id);
         Self(index.map(|index| self.0.remove(index)).into_iter().collect())
     }
 
     pub(crate) fn all(&self) -> &[Listener<H>] {
         &self.0
-    }
-
-    pub(crate) fn ids(&self) -> Vec<ListenerId> {
-        self.0.iter().map(|listener| listener.id).collect()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &H> {
@@ -128,7 +123,7 @@ impl<H: Clone> EventListeners<H> {
     pub(crate) fn remove(&mut self, id: ListenerId) -> Listeners<H> {
         let mut removed = Listeners::default();
         self.0.retain(|_event, listeners| {
-            removed.0.extend(listeners.remove(Some(id)).0);
+            removed.0.extend(listeners.remove(id).0);
             !listeners.is_empty()
         });
         removed
@@ -136,13 +131,6 @@ impl<H: Clone> EventListeners<H> {
 
     pub(crate) fn ids(&self, event: &str) -> Vec<ListenerId> {
         self.of(event).iter().map(|listener| listener.id).collect()
-    }
-
-    /// Returns the names of the events that have listeners, sorted.
-    pub(crate) fn names(&self) -> Vec<String> {
-        let mut names: Vec<_> = self.0.keys().map(|name| name.to_string()).collect();
-        names.sort_unstable();
-        names
     }
 
     /// Returns the handlers to call for an event, and removes those that run only once.

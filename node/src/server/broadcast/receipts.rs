@@ -11,6 +11,7 @@ use crate::server::base::error::{Cause, Error};
 use crate::server::base::handler_calls::{self, HandlerCalls};
 use crate::state::Outcome;
 use crate::util::errors::ErrorKind;
+use crate::util::lock::Lock as _;
 
 /// Why an emit, a join or a similar call failed.
 ///
@@ -231,7 +232,7 @@ struct CombinedOutcome {
 impl CombinedOutcome {
     /// Records one outcome. If it is the last one, calls `act`.
     fn record(combined: &Mutex<Self>, result: Result<(), Error>) {
-        let mut all = combined.lock().expect("nothing panics while it counts");
+        let mut all = combined.locked();
         all.pending -= 1;
         all.first_error = all.first_error.take().or_else(|| result.err());
         if all.pending > 0 {

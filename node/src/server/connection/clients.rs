@@ -15,7 +15,7 @@ use crate::protocol::engineio::{EngineConfig, ServerCause};
 use crate::raft::Status;
 use crate::server::objects::server_object::Io;
 use crate::transport::{
-    Accept, Admitted, ConnectionHandler, Denied, Engine, Handshake, NodeOnly, Refusal, Transport,
+    Accept, Admitted, ConnectionHandler, Denied, Engine, Handshake, Refusal, Transport,
 };
 
 /// The interval between two checks of a condition that has no notification.
@@ -81,7 +81,6 @@ impl Io {
     }
 }
 
-#[expect(private_interfaces, reason = "see `NodeOnly`")]
 impl Accept for Io {
     fn ready(&self) -> Result<(), Refusal> {
         if self.0.is_closed.load(Ordering::Relaxed) {
@@ -104,7 +103,7 @@ impl Accept for Io {
 
     /// Neither sign suffices alone: links also break while a peer stands still for a moment, and
     /// the lease can end when the owner that has died was the leader.
-    fn is_cut_off(&self, _: NodeOnly) -> BoxFuture<'_, bool> {
+    fn is_cut_off(&self) -> BoxFuture<'_, bool> {
         Box::pin(async {
             let deadline = Instant::now() + CUT_OFF_TIMEOUT;
             while self.is_in_minority() {
@@ -117,7 +116,7 @@ impl Accept for Io {
         })
     }
 
-    fn has_given_up(&self, node: u64, _: NodeOnly) -> bool {
+    fn has_given_up(&self, node: u64) -> bool {
         let raft = self.cluster().raft();
         let has_lost_lease = || matches!(raft.current_status(), Status::Fenced | Status::Down);
         !self.cluster().is_connected_to(node)
@@ -132,6 +131,7 @@ impl Accept for Io {
         self.sessions().is_some()
     }
 
+    #[expect(private_interfaces, reason = "only the transport calls it")]
     fn admit(&self, request: Parts) -> BoxFuture<'static, Result<Admitted, Denied>> {
         let io = self.clone();
         Box::pin(async move {

@@ -101,7 +101,7 @@ fn handle(name: &str, context: &Context<'_>, had_listener: bool) {
     let fallbacks = if is_handled { 0 } else { handlers.fallbacks.iter().count() };
     let handler_count = shared.len() + own.len() + fallbacks + handlers.companions.len();
     if handler_count == 0
-        && socket.listeners_any().is_empty()
+        && !socket.has_incoming_listeners()
         && let Occasion::Event { payload, .. } = context.occasion
     {
         socket.report(Activity::EventDropped(payload, "no handler has this event"));

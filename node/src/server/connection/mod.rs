@@ -58,7 +58,7 @@ use crate::protocol::engineio::{
 use crate::protocol::socketio;
 use crate::protocol::socketio::{InNamespace, NamespaceMap, Output};
 use crate::state::{SessionId, SocketId};
-use crate::transport::{ConnectionHandler, DropCounter, Handshake, NodeOnly};
+use crate::transport::{ConnectionHandler, DropCounter, Handshake};
 use crate::util::limits::RateUsage;
 use crate::util::metrics;
 
@@ -328,17 +328,17 @@ impl ConnectionHandler for ConnectionSockets {
     }
 
     /// A handshake does not show which library the client uses, so the client has to ask.
-    fn client_closes_first(&self, _: NodeOnly) -> bool {
+    fn client_closes_first(&self) -> bool {
         let query = self.shared.handshake.url.split_once('?').map_or("", |(_path, query)| query);
         query_parameter(query, "flotilla_close").is_some_and(|side| side == "client")
     }
 
-    fn drop_counter(&self, _: NodeOnly) -> Option<DropCounter> {
+    fn drop_counter(&self) -> Option<DropCounter> {
         let mut dropped = socketio::DroppedEvents::new(self.io.cluster().encoder().decoder());
         Some(Box::new(move |message| dropped.count(message)))
     }
 
-    fn paces_ends(&self, _: NodeOnly) -> bool {
+    fn paces_ends(&self) -> bool {
         self.io.cluster().ends.is_paced()
     }
 

@@ -20,7 +20,7 @@ use crate::server::session::Session;
 /// | Type | Handlers |
 /// | --- | --- |
 /// | [`Socket`], [`Io`], [`NamespaceHandle`], [`Session`], [`Auth`] | all |
-/// | [`State`](crate::server::extractors::State), [`Extension`](crate::server::extractors::Extension), [`HttpExtension`](crate::server::extractors::HttpExtension) | all |
+/// | [`State`](crate::extractors::State), [`Extension`](crate::extractors::Extension), [`HttpExtension`](crate::extractors::HttpExtension) | all |
 /// | [`Data`], [`Args`], [`EventName`], [`Ack`] | of events |
 /// | [`Reason`] | `on_disconnecting`, `on_disconnect`, `on_close` |
 /// | [`EventError`] | `on_error` |

@@ -20,6 +20,7 @@ use crate::raft::Status;
 use crate::server::base::gone_socket::{DepartedHook, GoneSocket};
 use crate::server::objects::server_object::Io;
 use crate::state::{Change, Departed, Owner};
+use crate::util::lock::Lock as _;
 
 /// How many hooks run at the same time.
 const MAX_CONCURRENT_HOOKS: usize = 64;
@@ -51,7 +52,7 @@ impl Io {
         Fut: Future<Output = ()> + Send + 'static,
     {
         let hook: Arc<DepartedHook> = Arc::new(move |socket| Box::pin(hook(socket)));
-        let mut slot = self.0.socket_gone.lock().expect("nothing panics while it holds the hook");
+        let mut slot = self.0.socket_gone.locked();
         let previous = slot.replace(hook);
         // The destructor of the previous hook is code of the application.
         drop(slot);
@@ -61,7 +62,7 @@ impl Io {
     }
 
     fn socket_gone_hook(&self) -> Option<Arc<DepartedHook>> {
-        self.0.socket_gone.lock().expect("nothing panics while it holds the hook").clone()
+        self.0.socket_gone.locked().clone()
     }
 }
 

@@ -26,7 +26,7 @@ use crate::server::handlers::guard::{self, Middleware};
 use crate::server::handlers::handler;
 use crate::server::handlers::handler::Handler;
 use crate::server::objects::handler_call::ServerEvent;
-use crate::server::objects::namespace_object::{NamespaceHandle, ParentInner};
+use crate::server::objects::namespace_object::{NamespaceHandle, PATTERN_KEY, ParentInner};
 use crate::server::objects::server_object::{Io, IoInner};
 use crate::server::objects::socket_object::Socket;
 use crate::server::socket::companions::MakeCompanion;
@@ -225,8 +225,13 @@ impl ParentNamespace {
         let mut children = self.children();
         if let Some(io) = self.1.upgrade().map(Io) {
             let is_own = |parent: Arc<ParentInner>| Arc::ptr_eq(&parent, &self.0);
+            let parents = io.parents();
+            let mut earlier = parents.iter().take_while(|parent| !Arc::ptr_eq(parent, &self.0));
+            let follows_guard = earlier.any(|parent| parent.key != 0);
             let is_child = |name: &str, key| match key {
-                0 => io.parent_by_pattern(name).is_some_and(is_own),
+                // Sockets from below feature level 11 have no key, also those of `of_when`.
+                0 if follows_guard => false,
+                0 | PATTERN_KEY => io.parent_by_pattern(name).is_some_and(is_own),
                 key => key == self.0.key,
             };
             let state = io.cluster().view();

@@ -29,28 +29,15 @@ impl HandlerRegistry {
         self.change(|handlers| handlers.events.append(event, boxed(handler)))
     }
 
-    pub(crate) fn once<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
-        self.change(|handlers| handlers.events.append_once(event, boxed(handler)))
-    }
-
     /// Whether the caller may run the listener. A listener that runs only once is removed here. If
     /// several sockets call this at the same time, only one of them gets true.
     pub(crate) fn take_for_run(&self, listener: &Listener<BoxHandler>) -> bool {
         !listener.is_once
-            || self.change(|handlers| {
-                !handlers.connect.remove(Some(listener.id)).is_empty()
-                    || !handlers.events.remove(listener.id).is_empty()
-            })
+            || self.change(|handlers| !handlers.connect.remove(listener.id).is_empty())
     }
 
     pub(crate) fn off(&self, event: &str) {
         self.change(|handlers| handlers.events.remove_event(event));
-    }
-
-    pub(crate) fn remove_listener(&self, listener: ListenerId) {
-        self.change(|handlers| {
-            handlers.events.remove(listener);
-        });
     }
 
     pub(crate) fn on_fallback<Args>(&self, handler: impl Handler<Args>) {

@@ -14,7 +14,6 @@ use std::future::Future;
 use std::sync::Arc;
 
 use super::base::connect_error::ConnectError;
-use super::base::listeners::ListenerId;
 use super::handlers::guard::{self, Middleware};
 use super::handlers::handler::Handler;
 use super::objects::handler_call::ServerEvent;
@@ -62,23 +61,6 @@ impl NamespaceHandle {
         self
     }
 
-    /// Adds a handler that runs only for the next event of this name, from any client of this
-    /// node.
-    pub fn once<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
-        self.declared().registry().once(event, handler)
-    }
-
-    /// Like [`on`](Self::on), but returns an id for [`remove_listener`](Self::remove_listener).
-    pub fn add_listener<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
-        self.declared().registry().on(event, handler)
-    }
-
-    /// Removes a handler that [`add_listener`](Self::add_listener) or [`once`](Self::once) has
-    /// added.
-    pub fn remove_listener(&self, listener: ListenerId) {
-        self.existing().registry().remove_listener(listener);
-    }
-
     /// Removes all handlers of the namespace for an event. The handlers of single sockets stay.
     pub fn off(&self, event: &str) {
         self.existing().registry().off(event);
@@ -89,17 +71,6 @@ impl NamespaceHandle {
     pub fn on_fallback<Args>(&self, handler: impl Handler<Args>) -> &Self {
         self.declared().registry().on_fallback(handler);
         self
-    }
-
-    /// Returns the handlers of the namespace for an event, in the order in which they run. Does
-    /// not include the handlers of single sockets.
-    pub fn listeners(&self, event: &str) -> Vec<ListenerId> {
-        self.existing().handlers().events.ids(event)
-    }
-
-    /// Returns the names of the events for which the namespace has handlers, sorted.
-    pub fn event_names(&self) -> Vec<String> {
-        self.existing().handlers().events.names()
     }
 
     /// Adds a handler that runs when a socket is about to disconnect, before it leaves its rooms.
@@ -185,7 +156,7 @@ impl NamespaceHandle {
     }
 
     /// Like [`with`](Self::with), for middleware that takes extractors, and that can ask the client
-    /// to [retry](crate::server::extractors::Rejection). Both kinds run in the order of registration.
+    /// to [retry](crate::extractors::Rejection). Both kinds run in the order of registration.
     pub fn guard<Args>(&self, middleware: impl Middleware<Args>) -> &Self {
         self.with(guard::adapt(middleware))
     }

@@ -14,7 +14,7 @@ use super::dynamic::{InvalidPattern, ParentNamespace};
 use crate::adapter::{DeliveryMode, RecoveryConfig, WindowLimit};
 use crate::server::base::parent_rule::{NoWorker, Rule};
 use crate::server::objects::namespace_object::{
-    AskedDelivery, NamespaceHandle, NamespaceInner, ParentInner,
+    AskedDelivery, NamespaceHandle, NamespaceInner, PATTERN_KEY, ParentInner,
 };
 use crate::server::objects::server_object::{Io, NewNamespace};
 
@@ -67,7 +67,9 @@ impl Io {
         let hash = Sha256::digest(path).into_iter().take(7);
         let first = 1 + hash.fold(0, |number, byte| number << 8 | u64::from(byte));
         let parents = self.parents();
-        (first..).find(|key| parents.iter().all(|it| it.key != *key)).expect("the range is open")
+        (first.max(PATTERN_KEY + 1)..)
+            .find(|key| parents.iter().all(|it| it.key != *key))
+            .expect("the range is open")
     }
 
     /// Like [`of_when`](Self::of_when), for the built-in services. `allows` runs only for a missing
@@ -124,7 +126,7 @@ impl Io {
         }
         let name = ByteString::from(name.to_owned());
         let adapter = self.cluster().adapter_with_exactly(&name, mode, recovery);
-        adapter.set_parent_key(parent.as_ref().map_or(0, |parent| parent.key));
+        adapter.set_parent_key(parent.as_ref().map_or(0, |parent| parent.stored_key()));
         let inner = Arc::new(NamespaceInner::new(adapter, asked, parent));
         if let Some(parent) = &inner.parent {
             parent.add_child(&inner);

@@ -17,6 +17,7 @@ use crate::protocol::socketio::{Payload, from_event};
 use crate::server::base::connect_error::ConnectError;
 use crate::server::base::event_values::{Args, EventError, ExtractError};
 use crate::state::NodeId;
+use crate::util::lock::Lock as _;
 
 pub(crate) type HandlerFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -240,7 +241,7 @@ impl ServerEvent {
     }
 
     pub(in crate::server) fn reply(&self) -> MutexGuard<'_, Option<Reply>> {
-        self.reply.lock().expect("nothing panics while it holds a reply")
+        self.reply.locked()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use arc_swap::{ArcSwap, Guard};
 use bytestring::ByteString;
@@ -16,6 +16,10 @@ use crate::protocol::socketio::Payload;
 use crate::server::base::connect_error::ConnectError;
 use crate::server::base::listeners::{EventListeners, Listeners};
 use crate::server::base::parent_rule::Rule;
+use crate::util::lock::Lock as _;
+
+/// The stored key of each parent with a pattern. The name of a child tells which one it is.
+pub(in crate::server) const PATTERN_KEY: u64 = 1;
 
 /// A namespace: `io.of("/…")` in Socket.IO. It registers handlers, and acts on the sockets of the
 /// namespace on all nodes.
@@ -160,6 +164,11 @@ impl ParentInner {
         }
     }
 
+    /// What the replicated state says about the parent of a child.
+    pub(in crate::server) fn stored_key(&self) -> u64 {
+        if matches!(self.rule, Rule::Pattern(_)) { PATTERN_KEY } else { self.key }
+    }
+
     /// Whether a namespace that the application creates by this name is a child of this parent.
     pub(crate) fn matches(&self, name: &str) -> bool {
         matches!(&self.rule, Rule::Pattern(pattern) if pattern.is_match(name))
@@ -175,11 +184,11 @@ impl ParentInner {
     }
 
     pub(crate) fn mode(&self) -> DeliveryMode {
-        *self.mode.lock().expect("nothing panics while it holds the mode")
+        *self.mode.locked()
     }
 
     pub(in crate::server) fn set_mode(&self, mode: DeliveryMode) {
-        *self.mode.lock().expect("nothing panics while it holds the mode") = mode;
+        *self.mode.locked() = mode;
     }
 
     pub(crate) fn add_child(&self, child: &Arc<NamespaceInner>) {
@@ -193,7 +202,7 @@ impl ParentInner {
     pub(in crate::server) fn children(
         &self,
     ) -> MutexGuard<'_, HashMap<ByteString, Weak<NamespaceInner>>> {
-        self.children.lock().expect("nothing panics while it holds the children")
+        self.children.locked()
     }
 }
 
@@ -260,7 +269,7 @@ impl HandlerRegistry {
     }
 
     pub(in crate::server) fn change<R>(&self, change: impl FnOnce(&mut Handlers) -> R) -> R {
-        let guard = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let guard = self.changing.locked_despite_panics();
         let mut handlers = Handlers::clone(&self.handlers.load());
         let result = change(&mut handlers);
         let previous = self.handlers.swap(Arc::new(handlers));

@@ -148,7 +148,7 @@ impl Io {
     }
 
     /// Shares a value, such as a database pool, with all handlers and middleware of this node. They
-    /// take it as [`State`](crate::server::extractors::State). A later value of the same type replaces it.
+    /// take it as [`State`](crate::extractors::State). A later value of the same type replaces it.
     pub fn set_state<T: Send + Sync + 'static>(&self, value: T) -> &Self {
         let value = Arc::new(value);
         self.0.states.rcu(|all| {

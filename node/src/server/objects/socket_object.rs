@@ -3,7 +3,7 @@
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use bytestring::ByteString;
 use serde::de::DeserializeOwned;
@@ -27,6 +27,7 @@ use crate::server::base::listeners::{EventListeners, Listeners};
 use crate::server::base::session_store::sessions::SessionRef;
 use crate::state::{NO_CLAIM, Rooms, SessionId, SocketId};
 use crate::transport::Handshake;
+use crate::util::lock::Lock as _;
 use crate::util::metrics::events::{CONNECT_EVENT, PublicAddress, Sender};
 
 /// One client in one namespace: `socket` in Socket.IO.
@@ -314,7 +315,7 @@ impl Socket {
     pub(in crate::server) fn own(&self) -> Option<MutexGuard<'_, OwnState>> {
         // The state stays consistent if the application's closure or the destructor of a value
         // panics under the lock.
-        self.0.own.get().map(|own| own.lock().unwrap_or_else(PoisonError::into_inner))
+        self.0.own.get().map(|own| own.locked_despite_panics())
     }
 
     pub(in crate::server) fn change_own<R>(&self, change: impl FnOnce(&mut OwnState) -> R) -> R {
@@ -323,10 +324,7 @@ impl Socket {
     }
 
     pub(in crate::server) fn middleware_rooms(&self) -> MutexGuard<'_, MiddlewareRooms> {
-        self.0
-            .middleware_rooms
-            .lock()
-            .expect("nothing panics while it holds a socket's collected rooms")
+        self.0.middleware_rooms.locked()
     }
 
     /// Returns the data of the socket: a JSON object for the application (`socket.data` in
@@ -366,7 +364,7 @@ impl Socket {
 
     /// Take no other lock under this one.
     pub(in crate::server) fn token(&self) -> Option<MutexGuard<'_, HeldToken>> {
-        self.0.token.get().map(|token| token.lock().unwrap_or_else(PoisonError::into_inner))
+        self.0.token.get().map(|token| token.locked_despite_panics())
     }
 
     pub(in crate::server) fn hold_token(&self, token: HeldToken) {
@@ -516,7 +514,7 @@ impl SharedConnection {
     }
 
     pub(in crate::server) fn user(&self) -> Option<MutexGuard<'_, ConnectionUser>> {
-        self.user.get().map(|user| user.lock().unwrap_or_else(PoisonError::into_inner))
+        self.user.get().map(|user| user.locked_despite_panics())
     }
 
     /// Returns the user of the connection. `first` becomes the user if there is none.
@@ -525,11 +523,11 @@ impl SharedConnection {
         first: impl FnOnce() -> ConnectionUser,
     ) -> MutexGuard<'_, ConnectionUser> {
         let user = self.user.get_or_init(|| Box::new(Mutex::new(first())));
-        user.lock().unwrap_or_else(PoisonError::into_inner)
+        user.locked_despite_panics()
     }
 
     pub(in crate::server) fn listeners(&self) -> MutexGuard<'_, ConnListeners> {
-        self.listeners.lock().expect("nothing panics while it holds a connection's listeners")
+        self.listeners.locked()
     }
 }
 

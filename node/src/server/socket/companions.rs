@@ -5,7 +5,7 @@
 //! each event after the handlers of the server API, and tells it when the socket has ended.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use tracing::error;
 
@@ -15,6 +15,7 @@ use crate::server::handlers::extract::FromContext as _;
 use crate::server::objects::handler_call::Context;
 use crate::server::objects::namespace_object::AttachCompanion;
 use crate::server::objects::socket_object::Socket;
+use crate::util::lock::Lock as _;
 
 /// Receives the events of one socket, from its connect to its disconnect.
 ///
@@ -175,7 +176,7 @@ impl SharedAck {
     }
 
     fn state(&self) -> MutexGuard<'_, AckState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked_despite_panics()
     }
 }
 

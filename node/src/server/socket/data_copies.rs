@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::{replace, take};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use crate::server::broadcast::receipts::Agreed;
 use crate::server::objects::server_object::{ChangedData, CopyQueue, Io, SocketKey};
 use crate::server::objects::socket_object::Socket;
 use crate::state::{Change, CopyData, NewData, State, TextPatch};
+use crate::util::lock::Lock as _;
 
 /// The largest copy, because a change must fit into a log entry.
 pub(super) const MAX_COPIED_BYTES: usize = 1 << 20;
@@ -219,10 +220,6 @@ impl DataCopies {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("nothing panics while it holds the queue of copies")
-}
-
 impl Socket {
     /// The data may differ from its copy. With `is_unsaved`, a worker has newer data than this node.
     pub(crate) fn note_changed_data(&self, is_unsaved: bool) {
@@ -230,7 +227,7 @@ impl Socket {
         self.recipient().copies_data.store(true, Ordering::Release);
         let read_at = self.cluster().raft().applied_index();
         let data = ChangedData { socket: self.clone(), is_unsaved, read_at };
-        let mut changed = lock(&queue.changed);
+        let mut changed = queue.changed.locked();
         if changed.is_empty() {
             queue.has_changed.notify_one();
         }
@@ -256,12 +253,12 @@ impl Io {
             }
             sleep(TICK).await;
             let now = Instant::now();
-            let changed = take(&mut *lock(&queue.changed));
+            let changed = take(&mut *queue.changed.locked());
             for (number, data) in changed {
                 copies.track(number, data, now);
             }
             copies.reconcile(self.cluster().raft(), now);
-            *lock(&queue.dropped) = copies.count_dropped();
+            *queue.dropped.locked() = copies.count_dropped();
         }
     }
 
@@ -274,6 +271,6 @@ impl Io {
             )
         };
         let Some(queue) = self.0.copy_queue.upgrade() else { return Vec::new() };
-        lock(&queue.dropped).iter().map(warning).collect()
+        queue.dropped.locked().iter().map(warning).collect()
     }
 }

@@ -60,34 +60,21 @@ impl Socket {
         self.remove_handlers(|own| own.events.remove_event(event));
     }
 
-    /// Removes a handler that was added to this socket by `on` or `once`, or for its errors or its
-    /// disconnect.
+    /// Removes any handler or catch-all listener that was added to this socket.
     pub fn remove_listener(&self, listener: ListenerId) {
         self.remove_handlers(|own| {
-            let lists = [&mut own.disconnecting, &mut own.disconnect, &mut own.error];
-            (own.events.remove(listener), lists.map(|list| list.remove(Some(listener))))
+            let OwnState { disconnecting, disconnect, error, incoming, outgoing, .. } = own;
+            let removed = [disconnecting, disconnect, error, incoming, outgoing]
+                .map(|list| list.remove(listener));
+            (removed, own.events.remove(listener))
         });
-    }
-
-    /// Removes all handlers that were added to this socket. Catch-all listeners and middleware
-    /// stay, as in Socket.IO.
-    pub fn remove_all_listeners(&self) {
-        self.remove_handlers(|own| {
-            let lists = [&mut own.disconnecting, &mut own.disconnect, &mut own.error];
-            (take(&mut own.events), lists.map(take))
-        });
+        self.update_outgoing_flag();
     }
 
     /// Returns the handlers that this socket has for an event, in the order in which they run.
     /// Does not include the handlers of the namespace.
     pub fn listeners(&self, event: &str) -> Vec<ListenerId> {
         self.own().map(|own| own.events.ids(event)).unwrap_or_default()
-    }
-
-    /// Returns the names of the events for which this socket has handlers, sorted. Does not
-    /// include the handlers of the namespace.
-    pub fn event_names(&self) -> Vec<String> {
-        self.own().map(|own| own.events.names()).unwrap_or_default()
     }
 
     /// Adds a handler that runs when middleware rejects an event of this socket, or when the
@@ -199,19 +186,9 @@ impl Socket {
     }
 
     /// Like [`on_any`](Self::on_any), but the listener runs before the existing ones.
-    pub fn prepend_any<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
+    pub(crate) fn prepend_any<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
         self.add_handler(|own| own.incoming.prepend(handler))
-    }
-
-    /// Removes a listener that [`on_any`](Self::on_any) has added, or all of them (`None`).
-    pub fn off_any(&self, listener: impl Into<Option<ListenerId>>) {
-        self.remove_handlers(|own| own.incoming.remove(listener.into()));
-    }
-
-    /// Returns the listeners of [`on_any`](Self::on_any), in the order in which they run.
-    pub fn listeners_any(&self) -> Vec<ListenerId> {
-        self.own().map(|own| own.incoming.ids()).unwrap_or_default()
     }
 
     /// Adds a catch-all listener for outgoing events. It runs for every event that is sent to this
@@ -226,26 +203,14 @@ impl Socket {
         id
     }
 
-    /// Like [`on_any_outgoing`](Self::on_any_outgoing), but the listener runs before the existing
-    /// ones.
-    pub fn prepend_any_outgoing<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
-        let handler = boxed(handler);
-        let id = self.add_handler(|own| own.outgoing.prepend(handler));
-        self.update_outgoing_flag();
-        id
+    pub(crate) fn has_incoming_listeners(&self) -> bool {
+        self.own().is_some_and(|own| !own.incoming.is_empty())
     }
 
-    /// Removes a listener that [`on_any_outgoing`](Self::on_any_outgoing) has added, or all of
-    /// them (`None`).
-    pub fn off_any_outgoing(&self, listener: impl Into<Option<ListenerId>>) {
-        self.remove_handlers(|own| own.outgoing.remove(listener.into()));
-        self.update_outgoing_flag();
-    }
-
-    /// Returns the listeners of [`on_any_outgoing`](Self::on_any_outgoing), in the order in which
-    /// they run.
-    pub fn listeners_any_outgoing(&self) -> Vec<ListenerId> {
-        self.own().map(|own| own.outgoing.ids()).unwrap_or_default()
+    /// For the test that the admin UI leaves no listener behind.
+    #[cfg(feature = "planted-bugs")]
+    pub fn has_catch_all_listeners(&self) -> bool {
+        self.own().is_some_and(|own| !own.incoming.is_empty() || !own.outgoing.is_empty())
     }
 
     /// Tells the adapter whether this socket has listeners for outgoing events.

@@ -98,7 +98,7 @@ impl FeatureLevel {
     }
 
     /// Whether this version supports the level.
-    pub fn is_known(self) -> bool {
+    pub(crate) fn is_known(self) -> bool {
         self <= Self::LATEST
     }
 }

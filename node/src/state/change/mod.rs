@@ -29,7 +29,8 @@ use id::{Pid, SessionId, SocketId};
 use level_three::{Once, SessionMerge, WorkerStep};
 use log_position::{EmptySpan, LogPosition};
 use login::{ReconnectMode, Revoke, RightHash, TokenLogin, UserHash};
-pub use names::{Namespace, Rooms};
+pub(crate) use names::Namespace;
+pub use names::Rooms;
 use notice::AddressedNotice;
 use packet_run::PacketRun;
 use presence::PresenceStep;
@@ -65,7 +66,7 @@ pub struct Proposal {
 
 /// One change of the replicated state. Each kind has a row in `change_kinds.rs`.
 #[derive(Clone, Debug, PartialEq)]
-#[expect(private_interfaces, reason = "the simulation and the benchmarks need only some kinds")]
+#[allow(private_interfaces, reason = "the simulation and the benchmarks need only some kinds")]
 pub enum Change {
     /// The proposer registers. This ends the previous incarnation of its node, as
     /// [`NodeDown`](Self::NodeDown) would.

@@ -4,7 +4,7 @@ use bytestring::ByteString;
 use smallvec::SmallVec;
 
 /// A namespace's name, with the leading `/`.
-pub type Namespace = ByteString;
+pub(crate) type Namespace = ByteString;
 
 /// The names of rooms to join or leave; in most cases one.
 pub type Rooms = SmallVec<[ByteString; 1]>;

@@ -13,7 +13,7 @@ pub struct SessionValue {
 
 impl SessionValue {
     /// The empty object. All sessions that nobody has written share this value.
-    pub fn empty() -> Arc<Self> {
+    pub(crate) fn empty() -> Arc<Self> {
         static EMPTY: LazyLock<Arc<SessionValue>> = LazyLock::new(|| {
             let text = ByteString::from_static("{}");
             Arc::new(SessionValue { text, object: serde_json::Map::new() })

@@ -130,7 +130,8 @@ impl Target {
 
     /// The size that the target counts in a recovery window: the texts, and a few bytes for each.
     /// It decides which packets are evicted, so a new formula needs a new feature level.
-    pub fn bytes(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn bytes(&self) -> usize {
         let rooms = self.rooms.iter().chain(&self.except).map(|room| room.len() + TEXT_BYTES);
         rooms.sum::<usize>() + self.filter.as_ref().map_or(0, SessionFilter::bytes)
     }
@@ -175,7 +176,7 @@ pub enum FilterError {
 }
 
 impl SessionFilter {
-    pub fn matches(&self, session: &Map<String, Value>) -> bool {
+    pub(crate) fn matches(&self, session: &Map<String, Value>) -> bool {
         self.matches_by(|key| session.get(key))
     }
 
@@ -187,7 +188,7 @@ impl SessionFilter {
         self.pairs.iter().all(|pair| get(&pair.0).is_some_and(|it| self.accepts(pair, &it)))
     }
 
-    pub fn pairs(&self) -> &[(String, Value)] {
+    pub(crate) fn pairs(&self) -> &[(String, Value)] {
         &self.pairs
     }
 

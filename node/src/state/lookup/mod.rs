@@ -18,7 +18,7 @@ use super::change::{Change, Incarnation, Namespace, NodeId, Owner};
 use super::nodes::Node;
 use super::presence::Presence;
 use super::sessions::key_index::SessionKeys;
-use super::sessions::row::{Session, SessionRow};
+use super::sessions::row::SessionRow;
 use super::sockets::SocketRow;
 use super::sockets::rooms::RoomRow;
 use super::workers::KeyPlace;
@@ -36,15 +36,15 @@ impl<'a> SocketView<'a> {
         SocketId::from_bits(self.id)
     }
 
-    pub fn pid(&self) -> Pid {
+    pub(crate) fn pid(&self) -> Pid {
         Pid::from_bits(self.row.pid)
     }
 
-    pub fn session(&self) -> SessionId {
+    pub(crate) fn session(&self) -> SessionId {
         SessionId::from_bits(self.row.session)
     }
 
-    pub fn namespace(&self) -> &'a Namespace {
+    pub(crate) fn namespace(&self) -> &'a Namespace {
         &self.row.scope.namespace
     }
 
@@ -72,11 +72,11 @@ impl State {
 
     /// The level that every member supports. Nodes may use only the changes and messages of this
     /// level and of lower ones.
-    pub fn feature_level(&self) -> FeatureLevel {
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
         self.feature_level
     }
 
-    pub fn socket(&self, id: SocketId) -> Option<SocketView<'_>> {
+    pub(crate) fn socket(&self, id: SocketId) -> Option<SocketView<'_>> {
         let id = id.to_bits();
         self.view_of(&id, self.sockets.get(&id)?)
     }
@@ -117,16 +117,16 @@ impl State {
     }
 
     /// The number of sockets that a node has, in all namespaces.
-    pub fn sockets_of(&self, node: NodeId) -> usize {
+    pub(crate) fn sockets_of(&self, node: NodeId) -> usize {
         self.sockets.count(|owner| owner.node == node && !self.is_ended(owner))
     }
 
-    /// None if the session has no row. Such a session is an empty object of revision 0.
-    pub fn session(&self, id: SessionId) -> Option<&Session> {
+    #[cfg(test)]
+    pub(crate) fn session(&self, id: SessionId) -> Option<super::Session> {
         self.session_row(id).map(SessionRow::whole)
     }
 
-    /// Like [`session`](Self::session), but leaves no parsed copy in the state.
+    /// `None` if the session has no row. Such a session is an empty object of revision 0.
     pub(crate) fn session_row(&self, id: SessionId) -> Option<&SessionRow> {
         self.sessions.get(&id.to_bits())
     }
@@ -144,7 +144,7 @@ impl State {
     }
 
     /// The session keys for which this node has an index.
-    pub fn session_keys(&self) -> &SessionKeys {
+    pub(crate) fn session_keys(&self) -> &SessionKeys {
         self.sessions.keys()
     }
 
@@ -157,7 +157,8 @@ impl State {
     }
 
     /// All sessions that have a row.
-    pub fn sessions(&self) -> impl Iterator<Item = (SessionId, &Session)> {
+    #[cfg(test)]
+    pub(crate) fn sessions(&self) -> impl Iterator<Item = (SessionId, super::Session)> {
         self.session_rows().map(|(id, row)| (id, row.whole()))
     }
 
@@ -180,7 +181,7 @@ impl State {
 
     /// The namespaces that have sockets. A namespace stays in the list until the rows of its last
     /// sockets are removed.
-    pub fn namespaces(&self) -> impl Iterator<Item = &Namespace> {
+    pub(crate) fn namespaces(&self) -> impl Iterator<Item = &Namespace> {
         self.sockets.namespaces()
     }
 
@@ -201,12 +202,12 @@ impl State {
         room.members().filter(is_live).count()
     }
 
-    pub fn node(&self, id: NodeId) -> Option<&Node> {
+    pub(crate) fn node(&self, id: NodeId) -> Option<&Node> {
         self.nodes.get(id)
     }
 
     /// Every node that has ever registered.
-    pub fn nodes(&self) -> impl Iterator<Item = (NodeId, &Node)> {
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = (NodeId, &Node)> {
         self.nodes.iter()
     }
 

@@ -92,6 +92,7 @@ impl SessionKeys {
         Self(keys.into_iter().map(Into::into).take(usize::from(u16::MAX) + 1).collect())
     }
 
+    #[cfg(feature = "planted-bugs")]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytestring::ByteString;
 use serde::Deserialize;
@@ -18,29 +18,28 @@ use crate::state::change::target::SessionFilter;
 /// A longer session stays parsed. Otherwise each of its sockets would parse and keep its own copy.
 const MAX_UNPARSED_BYTES: usize = 512;
 
-/// A session that was written or created. Without a row, a session is an empty object of revision
-/// 0.
+/// A [`SessionRow`] with its parsed value.
+#[cfg(test)]
 #[derive(Clone, Debug, PartialEq)]
-pub struct Session {
-    pub value: Arc<SessionValue>,
-    /// Identifies the writes that produced this value, and their order. See [`super::next_revision`].
-    pub revision: u64,
-    /// Milliseconds since the Unix epoch. A session does not expire while a socket uses it.
-    pub expires_ms: u64,
-    /// How long the session is kept after its last use, in milliseconds. 0: the session belongs to
-    /// one connection and ends with its last socket.
-    pub keep_ms: u64,
-}
-
-/// A [`Session`] as the table stores it.
-#[derive(Debug)]
-pub(crate) struct SessionRow {
-    value: StoredValue,
+pub(crate) struct Session {
+    pub(crate) value: Arc<SessionValue>,
     pub(crate) revision: u64,
     pub(crate) expires_ms: u64,
     pub(crate) keep_ms: u64,
-    /// Only for the public functions of `State`, which return references.
-    whole: OnceLock<Box<Session>>,
+}
+
+/// A session that was written or created. Without a row, a session is an empty object of revision
+/// 0.
+#[derive(Debug)]
+pub(crate) struct SessionRow {
+    value: StoredValue,
+    /// Identifies the writes that produced this value, and their order. See [`super::next_revision`].
+    pub(crate) revision: u64,
+    /// Milliseconds since the Unix epoch. A session does not expire while a socket uses it.
+    pub(crate) expires_ms: u64,
+    /// How long the session is kept after its last use, in milliseconds. 0: the session belongs to
+    /// one connection and ends with its last socket.
+    pub(crate) keep_ms: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -71,7 +70,7 @@ impl SessionRow {
     }
 
     fn of(value: StoredValue, revision: u64) -> Self {
-        Self { value, revision, expires_ms: 0, keep_ms: 0, whole: OnceLock::new() }
+        Self { value, revision, expires_ms: 0, keep_ms: 0 }
     }
 
     pub(crate) fn text(&self) -> &str {
@@ -117,23 +116,21 @@ impl SessionRow {
         filter.matches_by(|key| self.get(key))
     }
 
-    /// The row keeps the result until it is changed or copied.
-    pub(in crate::state) fn whole(&self) -> &Session {
+    #[cfg(test)]
+    pub(in crate::state) fn whole(&self) -> Session {
         let Self { revision, expires_ms, keep_ms, .. } = *self;
-        let parse = || Box::new(Session { value: self.value(), revision, expires_ms, keep_ms });
-        self.whole.get_or_init(parse)
+        Session { value: self.value(), revision, expires_ms, keep_ms }
     }
 
     /// Timestamps of different proposers can be out of order, but the expiry time must not go back.
     pub(super) fn extend_until(&mut self, expires_ms: u64) {
         self.expires_ms = self.expires_ms.max(expires_ms);
-        self.whole.take();
     }
 }
 
 impl Clone for SessionRow {
     fn clone(&self) -> Self {
-        Self { value: self.value.clone(), whole: OnceLock::new(), ..*self }
+        Self { value: self.value.clone(), ..*self }
     }
 }
 
@@ -192,7 +189,6 @@ mod tests {
                 assert_eq!(row.get(key).as_deref(), parsed.object.get(key), "{key} of {text}");
             }
             assert_eq!(Arc::ptr_eq(&row.value(), &row.value()), text == long);
-            assert!(row.whole.get().is_none());
         }
     }
 

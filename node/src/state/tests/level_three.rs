@@ -39,8 +39,8 @@ impl Log {
         self.state.place_of(key).map(|place| place.agent)
     }
 
-    fn text_of_session(&self, n: u8) -> &str {
-        &self.state.session(session(n)).unwrap().value.text
+    fn text_of_session(&self, n: u8) -> String {
+        self.state.session(session(n)).unwrap().value.text.to_string()
     }
 }
 

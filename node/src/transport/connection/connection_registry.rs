@@ -15,6 +15,7 @@ use crate::protocol::engineio::{Revision, ServerCause, Sid, TransportKind};
 use crate::transport::polling::PollingCommand;
 use crate::transport::shutdown::ShutdownPhases;
 use crate::util::limits::{Rate, RateUsage};
+use crate::util::lock::Lock as _;
 
 /// How other tasks reach a connection.
 #[derive(Clone)]
@@ -96,7 +97,7 @@ impl Connections {
     pub(crate) fn outbox_sizes(&self) -> (OutboxSize, usize) {
         let (mut sum, mut largest) = (OutboxSize::default(), 0);
         for shard in &self.shards {
-            for handle in lock(shard).values() {
+            for handle in shard.locked().values() {
                 let OutboxSize { bytes, packets } = handle.outbox.size();
                 sum.bytes += bytes;
                 sum.packets += packets;
@@ -108,29 +109,33 @@ impl Connections {
 
     /// The outboxes of all connections.
     pub(in crate::transport) fn outboxes(&self) -> Vec<Arc<Outbox>> {
-        let outboxes = |shard| -> Vec<_> {
-            lock(shard).values().map(|handle| Arc::clone(&handle.outbox)).collect()
+        let outboxes = |shard: &Mutex<HashMap<Sid, ConnectionHandle>>| -> Vec<_> {
+            shard.locked().values().map(|handle| Arc::clone(&handle.outbox)).collect()
         };
         self.shards.iter().flat_map(outboxes).collect()
     }
 
     /// The outboxes of all connections, each with its sid. Includes the outboxes in `flushing`.
     pub(in crate::transport) fn outboxes_with_sids(&self) -> Vec<(Sid, Arc<Outbox>)> {
-        let outboxes = |shard| -> Vec<_> {
-            lock(shard).iter().map(|(sid, handle)| (*sid, Arc::clone(&handle.outbox))).collect()
+        let outboxes = |shard: &Mutex<HashMap<Sid, ConnectionHandle>>| -> Vec<_> {
+            shard.locked().iter().map(|(sid, handle)| (*sid, Arc::clone(&handle.outbox))).collect()
         };
         self.shards.iter().chain([&self.flushing]).flat_map(outboxes).collect()
     }
 
     /// The number of connections that use polling.
     pub(crate) fn polling_count(&self) -> usize {
-        let count = |shard| lock(shard).values().filter(|handle| handle.commands.is_some()).count();
+        let count = |shard: &Mutex<HashMap<Sid, ConnectionHandle>>| {
+            shard.locked().values().filter(|handle| handle.commands.is_some()).count()
+        };
         self.shards.iter().map(count).sum()
     }
 
     /// Whether any connection uses polling.
     pub(crate) fn has_polling(&self) -> bool {
-        self.shards.iter().any(|shard| lock(shard).values().any(|handle| handle.commands.is_some()))
+        self.shards
+            .iter()
+            .any(|shard| shard.locked().values().any(|handle| handle.commands.is_some()))
     }
 
     /// Ends every connection after its queued packets are sent.
@@ -153,14 +158,8 @@ impl Connections {
 
     fn shard(&self, sid: Sid) -> MutexGuard<'_, HashMap<Sid, ConnectionHandle>> {
         // The last character of a sid is random.
-        lock(&self.shards[usize::from(sid.as_bytes()[Sid::LEN - 1]) % SHARDS])
+        self.shards[usize::from(sid.as_bytes()[Sid::LEN - 1]) % SHARDS].locked()
     }
-}
-
-fn lock(
-    shard: &Mutex<HashMap<Sid, ConnectionHandle>>,
-) -> MutexGuard<'_, HashMap<Sid, ConnectionHandle>> {
-    shard.lock().expect("nothing panics while it holds a shard")
 }
 
 /// Keeps a connection in the registry. The connection's task owns this guard, so the connection is
@@ -209,7 +208,7 @@ impl RegistryGuard {
             return None;
         }
         let handle = ConnectionHandle { outbox: Arc::clone(outbox), commands: None };
-        lock(&self.connections.flushing).insert(self.sid, handle);
+        self.connections.flushing.locked().insert(self.sid, handle);
         Some(FlushingGuard { connections: Arc::clone(&self.connections), sid: self.sid })
     }
 }
@@ -229,7 +228,7 @@ pub(super) struct FlushingGuard {
 
 impl Drop for FlushingGuard {
     fn drop(&mut self) {
-        lock(&self.connections.flushing).remove(&self.sid);
+        self.connections.flushing.locked().remove(&self.sid);
     }
 }
 

@@ -25,7 +25,7 @@ use super::{ActiveTransport, ConnectionTask};
 use crate::adapter::{Encoded, Outbox};
 use crate::protocol::engineio::{CloseCause, CloseReason, DISCONNECTS_TARGET, Packet, ServerCause};
 use crate::state::SocketId;
-use crate::transport::connection_handler::{Handshake, NodeOnly};
+use crate::transport::connection_handler::Handshake;
 use crate::transport::late_input::LateInput;
 use crate::transport::polling::last_poll::{LastPoll, LastPollStep};
 use crate::transport::polling::{Polling, PollingCommand, PollingEvent, PostAnswer};
@@ -104,7 +104,7 @@ impl ConnectionTask {
 
     /// The last step of every connection.
     pub(super) async fn end(mut self: Box<Self>, cause: CloseCause, mut mode: EndMode) {
-        if cause.has_client_left() && self.handler.paces_ends(NodeOnly) {
+        if cause.has_client_left() && self.handler.paces_ends() {
             self.registration.end_turns().take().await;
         }
         if cause.has_client_left() && self.awaits_admission() {
@@ -140,7 +140,7 @@ impl ConnectionTask {
         self.stage = ConnectionStage::Closed;
         let mut late = LateInput::default();
         if matches!(cause, CloseCause::Server(_)) && self.core.close_cause().is_none() {
-            self.call_handler(|handler| late = LateInput::new(handler.drop_counter(NodeOnly)));
+            self.call_handler(|handler| late = LateInput::new(handler.drop_counter()));
         }
         self.call_handler(|handler| {
             handler.note_close_cause(reason, &cause);

@@ -24,10 +24,10 @@ use super::end_rules::{OpenWork, closing};
 use super::{ActiveTransport, ConnectionTask, Wake};
 use crate::adapter::{Encoded, MoveStage};
 use crate::protocol::engineio::{CloseCause, ServerCause};
-use crate::transport::connection_handler::NodeOnly;
 use crate::transport::polling::last_poll::{LastPoll, LastPollStep};
 use crate::transport::polling::{PollingCommand, PollingEvent};
 use crate::transport::websocket::CLOSE_TIMEOUT;
+use crate::util::lock::Lock as _;
 
 /// How long the sockets stay while a WebSocket does not take its queued packets. The client can
 /// still read these packets afterwards.
@@ -44,7 +44,7 @@ const CLIENT_READ_BYTES: usize = 64 << 10;
 /// connections may need it at once, so they share it.
 fn long_invalid_packet() -> Arc<Encoded> {
     static SHARED: Mutex<Weak<Encoded>> = Mutex::new(Weak::new());
-    let mut shared = SHARED.lock().expect("nothing panics while it holds the packet");
+    let mut shared = SHARED.locked();
     let encode = || Encoded::engine_text(&INVALID_PACKET.repeat(CLIENT_READ_BYTES));
     let packet = shared.upgrade().unwrap_or_else(|| encode().into_uncompressed());
     *shared = Arc::downgrade(&packet);
@@ -133,7 +133,7 @@ impl ConnectionTask {
     /// Tells the client of a WebSocket that the connection ends. Returns `None` if that fails.
     async fn announce_close(&mut self, cause: CloseCause, flush_by: Instant) -> Option<()> {
         let ActiveTransport::WebSocket(websocket) = &mut self.transport else { return None };
-        if self.handler.client_closes_first(NodeOnly) {
+        if self.handler.client_closes_first() {
             // An HTTP proxy forwards nothing more once the node has closed its side.
             return self.make_client_close(flush_by).await;
         }

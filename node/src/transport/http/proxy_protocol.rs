@@ -17,6 +17,7 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::util::lock::Lock as _;
 use crate::util::metrics;
 
 /// How the headers of versions 1 and 2 begin.
@@ -151,7 +152,7 @@ impl Warning {
     }
 
     fn is_due(&self) -> bool {
-        let mut last = self.0.lock().expect("nothing panics while it reads the clock");
+        let mut last = self.0.locked();
         let is_due = last.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL);
         if is_due {
             *last = Some(Instant::now());

@@ -36,6 +36,7 @@ use crate::transport::websocket::deflate::negotiate;
 use crate::transport::websocket::{Closing, WebSocket};
 use crate::transport::{Transport, connection, polling, websocket};
 use crate::util::limits::ExceededRate;
+use crate::util::lock::Lock as _;
 use crate::util::metrics::events::Visitor;
 use crate::util::{metrics, random};
 
@@ -408,7 +409,7 @@ impl Transport {
     ) -> Result<(), ExceededRate> {
         let Some(rates) = &self.connection_rates else { return Ok(()) };
         let address = self.client_address(request.headers(), peer);
-        let mut rates = rates.lock().expect("nothing panics while it counts");
+        let mut rates = rates.locked();
         rates.admit(address.ip(), Instant::now())
     }
 

@@ -44,7 +44,6 @@ use super::{Transport, websocket};
 use crate::adapter::peers::{Accepted, OpenError, StopNotifier, Tunnel, Tunnels};
 use crate::protocol::engineio;
 use crate::protocol::engineio::{EngineConfig, Sid, TransportKind};
-use crate::transport::connection_handler::NodeOnly;
 use crate::util::metrics;
 use crate::util::metrics::Counter;
 use splice::Splice;
@@ -89,7 +88,7 @@ type ConnectionDriver = Fuse<BoxFuture<'static, hyper::Result<()>>>;
 
 impl Transport {
     /// The number of requests and WebSockets that are relayed now, by this node or to it.
-    pub fn relayed_count(&self) -> usize {
+    pub(crate) fn relayed_count(&self) -> usize {
         self.tunnels.get().map_or(0, |tunnels| tunnels.opened() + tunnels.accepted())
     }
 
@@ -102,7 +101,7 @@ impl Transport {
         let Some((tunnels, sid)) = self.remote_owner(&request) else {
             return Relayed::AnswerHere(request);
         };
-        if self.acceptor.has_given_up(sid.owner(), NodeOnly) {
+        if self.acceptor.has_given_up(sid.owner()) {
             debug!(%sid, "request not relayed, because this node is cut off");
             metrics::RELAY_FAILURES.unreachable.add(1);
             return Relayed::CutOff;
@@ -121,7 +120,7 @@ impl Transport {
                     OpenError::UnknownOwner => metrics::RELAY_FAILURES.unknown_owner.add(1),
                     OpenError::Unreachable(_) => metrics::RELAY_FAILURES.unreachable.add(1),
                 }
-                if self.acceptor.is_cut_off(NodeOnly).await {
+                if self.acceptor.is_cut_off().await {
                     return Relayed::CutOff;
                 }
                 return Relayed::AnswerHere(request);

@@ -9,8 +9,7 @@ use crate::util::system;
 
 pub use rates::RateLimits;
 pub(crate) use rates::{ConnectionRates, ExceededRate};
-#[doc(hidden)]
-pub use rates::{Rate, RateUsage};
+pub(crate) use rates::{Rate, RateUsage};
 pub(crate) use warning_limit::{WarningLimit, shorten};
 
 /// Files that are reserved for the log, its snapshots, other nodes and operators. Clients never

@@ -27,13 +27,13 @@ const BURST: Duration = Duration::from_secs(1);
 
 /// How often something may happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rate {
+pub(crate) struct Rate {
     /// The average time between two connections or events.
     interval: Duration,
 }
 
 impl Rate {
-    pub fn per_second(count: NonZeroUsize) -> Self {
+    pub(crate) fn per_second(count: NonZeroUsize) -> Self {
         let count = u32::try_from(count.get()).unwrap_or(u32::MAX);
         Self { interval: Duration::from_secs(1) / count }
     }
@@ -41,7 +41,7 @@ impl Rate {
 
 /// How much of a [`Rate`] is used up.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct RateUsage {
+pub(crate) struct RateUsage {
     /// When the full burst is available again.
     free_at: Option<Instant>,
     /// Allowance beyond the burst, in microseconds: see [`Self::allow_for`].
@@ -51,7 +51,7 @@ pub struct RateUsage {
 impl RateUsage {
     /// Counts a connection or event. Returns false, and does not count it, if this would exceed
     /// the rate.
-    pub fn admit(&mut self, rate: Rate, now: Instant) -> bool {
+    pub(crate) fn admit(&mut self, rate: Rate, now: Instant) -> bool {
         if self.free_at.is_some_and(|free_at| free_at + BURST < now) {
             self.kept_micros = 0;
         }

@@ -1,10 +1,12 @@
 //! Limits the warnings that clients or peers can cause, so that they cannot flood the log.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::time::Instant;
+
+use crate::util::lock::Lock as _;
 
 /// The time between two warnings about the same name.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -27,7 +29,7 @@ impl WarningLimit {
 
     /// Returns whether to warn about this name now.
     pub(crate) fn admit(&self, name: &str) -> bool {
-        let mut warnings = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warnings = self.0.locked_despite_panics();
         warnings.admit(name, Instant::now())
     }
 }

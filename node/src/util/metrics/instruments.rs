@@ -1,9 +1,11 @@
 //! Counters and a histogram that are cheap enough for the places where they count.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
+
+use crate::util::lock::Lock as _;
 
 #[repr(align(64))]
 struct Cell(AtomicU64);
@@ -24,11 +26,11 @@ pub struct Counter {
 }
 
 impl Counter {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self { cells: [const { Cell(AtomicU64::new(0)) }; CELLS] }
     }
 
-    pub fn add(&self, count: u64) {
+    pub(crate) fn add(&self, count: u64) {
         CELL.with(|cell| self.cells[*cell].0.fetch_add(count, Ordering::Relaxed));
     }
 
@@ -57,17 +59,13 @@ impl Tally {
     }
 
     pub(super) fn count(&self, text: &'static str) {
-        *self.lock().entry(text).or_default() += 1;
+        *self.counts.locked().entry(text).or_default() += 1;
     }
 
     pub(super) fn totals(&self) -> Vec<(&'static str, u64)> {
         let mut totals: BTreeMap<_, _> = self.known.iter().map(|text| (*text, 0)).collect();
-        totals.extend(self.lock().iter());
+        totals.extend(self.counts.locked().iter());
         totals.into_iter().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {
-        self.counts.lock().expect("nothing panics while it counts")
     }
 }
 

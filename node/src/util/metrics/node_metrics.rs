@@ -363,7 +363,7 @@ pub struct Recoveries {
 }
 
 impl Recoveries {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             recovered: Counter::new(),
             renewed: Counter::new(),

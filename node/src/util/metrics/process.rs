@@ -5,6 +5,7 @@ use std::fs;
 use std::sync::{Mutex, MutexGuard};
 
 use super::declare::{Metric, Rows, metric};
+use crate::util::lock::Lock as _;
 use crate::util::system;
 
 /// Linux reports times in hundredths of a second (`USER_HZ`), whatever the rate of its timer.
@@ -21,7 +22,7 @@ pub(crate) fn set_certificate_expiry(setting: &'static str, seconds: i64) {
 }
 
 fn lock_expiries() -> MutexGuard<'static, BTreeMap<&'static str, i64>> {
-    CERTIFICATE_EXPIRIES.lock().expect("nothing panics with this lock")
+    CERTIFICATE_EXPIRIES.locked()
 }
 
 /// A value that the system does not tell has no row. Most need the `/proc` of Linux.

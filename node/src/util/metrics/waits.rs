@@ -1,11 +1,13 @@
 //! Measures how long the events of clients wait, for `flotilla status` and its alert.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
+
+use crate::util::lock::Lock as _;
 
 /// A wait of this length causes a warning.
 pub(crate) const LONG_WAIT: Duration = Duration::from_secs(5);
@@ -97,7 +99,7 @@ impl Drop for HandlerTimer {
     fn drop(&mut self) {
         let wait = self.1.elapsed();
         if wait >= LONG_WAIT {
-            self.0.lock().late.note(wait);
+            self.0.0.locked().late.note(wait);
         }
     }
 }
@@ -112,7 +114,7 @@ impl HandlerWaits {
             sleep(Duration::from_secs(1)).await;
             let runtime = Handle::current().metrics();
             let now = Instant::now();
-            let mut state = self.lock();
+            let mut state = self.0.locked();
             state.late.handle_second();
             state.threads.resize(runtime.num_workers(), (0, now));
             for (index, thread) in state.threads.iter_mut().enumerate() {
@@ -126,17 +128,19 @@ impl HandlerWaits {
     }
 
     pub(crate) fn for_handlers(&self) -> Duration {
-        self.lock().late.wait()
+        self.0.locked().late.wait()
     }
 
     /// How long the busiest thread has had no break. Events behind handlers that compute are not
     /// even read, so this is the only sign of them.
     pub(crate) fn for_cpu(&self) -> Duration {
-        self.lock().threads.iter().map(|(_, idle_at)| idle_at.elapsed()).max().unwrap_or_default()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HandlerState> {
-        self.0.lock().expect("nothing panics while it measures waits")
+        self.0
+            .locked()
+            .threads
+            .iter()
+            .map(|(_, idle_at)| idle_at.elapsed())
+            .max()
+            .unwrap_or_default()
     }
 }
 

@@ -69,7 +69,7 @@ impl Dialer {
 
     /// Replaces the name resolution in a test. `resolve` returns all addresses (`host:port`) of a
     /// name with a port.
-    pub fn with_names<F, Fut>(self, resolve: F) -> Self
+    pub(crate) fn with_names<F, Fut>(self, resolve: F) -> Self
     where
         F: Fn(String) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = io::Result<Vec<String>>> + Send + 'static,
@@ -88,16 +88,12 @@ impl Dialer {
         self.diagnose.as_ref()?(address.to_owned()).await
     }
 
-    /// A dialer for TCP, without Nagle's delay.
-    pub fn tcp() -> Self {
-        Self::with_tls(None)
+    #[cfg(test)]
+    pub(crate) fn tcp() -> Self {
+        Self::with_redial(None, Redial::Never)
     }
 
-    /// Like [`tcp`](Self::tcp). If `tls` is given, the streams are encrypted.
-    pub(crate) fn with_tls(tls: Option<NodeTls>) -> Self {
-        Self::with_redial(tls, Redial::Never)
-    }
-
+    /// A dialer for TCP, without Nagle's delay. If `tls` is given, the streams are encrypted.
     pub(crate) fn with_redial(tls: Option<NodeTls>, redial: Redial) -> Self {
         let own = tls.clone();
         let diagnose =
@@ -123,11 +119,7 @@ impl Dialer {
     ///
     /// While a call is open, HTTP/2 pings detect a silent peer within about 1.5 s, or 5.5 s during
     /// a large message.
-    pub fn channel(&self, address: &str) -> Result<Channel, InvalidAddress> {
-        self.watched_channel(address, Progress::default())
-    }
-
-    /// Like [`channel`](Self::channel). Its connections note their large messages in `progress`.
+    /// Its connections note their large messages in `progress`.
     pub(crate) fn watched_channel(
         &self,
         address: &str,
@@ -139,12 +131,7 @@ impl Dialer {
     /// Returns a channel for many streams, some of which are not read for a while. Each stream has
     /// a small flow-control window, so about 16,000 unread streams fit into the window of the
     /// connection.
-    pub fn relay_channel(&self, address: &str) -> Result<Channel, InvalidAddress> {
-        self.patient_relay_channel(address, Patience::default())
-    }
-
-    /// Like [`relay_channel`](Self::relay_channel), with more time for a silent peer.
-    pub(crate) fn patient_relay_channel(
+    pub(crate) fn relay_channel(
         &self,
         address: &str,
         patience: Patience,
@@ -189,6 +176,6 @@ impl Dialer {
 /// A node's address is not `host:port`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{address:?} is not host:port")]
-pub struct InvalidAddress {
+pub(crate) struct InvalidAddress {
     pub address: String,
 }

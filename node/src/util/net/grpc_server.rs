@@ -36,14 +36,7 @@ const MAX_PENDING_RESETS: usize = 10_000;
 /// Streams from other nodes.
 pub type Incoming = BoxStream<'static, io::Result<BoxedIo>>;
 
-/// Returns the TCP connections that `listener` accepts, without Nagle's delay. Each one is
-/// returned once it has sent the preface of HTTP/2. Connections that do not send it are closed and
-/// counted.
-pub fn tcp_incoming(listener: TcpListener) -> Incoming {
-    incoming_with_tls(listener, None)
-}
-
-/// Like [`tcp_incoming`]. If `tls` is given, the streams are encrypted.
+/// Accepts the streams of other nodes. If `tls` is given, the streams are encrypted.
 pub(crate) fn incoming_with_tls(listener: TcpListener, tls: Option<NodeTls>) -> Incoming {
     let pending_connections = PendingConnections::new(listener, tls);
     Box::pin(futures_util::stream::unfold(
@@ -56,7 +49,7 @@ pub(crate) fn incoming_with_tls(listener: TcpListener, tls: Option<NodeTls>) -> 
 
 /// Serves gRPC until `shutdown` resolves. Then it accepts no more connections. It neither closes
 /// nor awaits the open ones: tonic runs each in a task of its own.
-pub async fn serve(
+pub(crate) async fn serve(
     incoming: impl Stream<Item = io::Result<BoxedIo>> + Send + 'static,
     routes: Routes,
     shutdown: impl Future<Output = ()> + Send,

@@ -34,8 +34,7 @@ type Sent = Result<Response<Incoming>, Box<dyn Error + Send + Sync>>;
 
 /// Sends a request on a connection of its own. The server's certificate must come from one of the
 /// system's authorities, or from those in the file `SSL_CERT_FILE`. The caller sets the timeout.
-#[doc(hidden)]
-pub async fn send_request(
+pub(crate) async fn send_request(
     request: Request<Full<Bytes>>,
 ) -> Result<Response<Incoming>, Box<dyn Error + Send + Sync>> {
     send_request_through(None, request).await

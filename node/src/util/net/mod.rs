@@ -2,11 +2,11 @@
 //! a replacement that a test provides. Also binds all ports of a node, and has TLS for clients and
 //! workers.
 
-mod byte_stream;
-mod dialer;
+pub(crate) mod byte_stream;
+pub(crate) mod dialer;
 mod dns;
 mod frame_cursor;
-mod grpc_server;
+pub(crate) mod grpc_server;
 mod http_client;
 mod patience;
 mod pending_connections;
@@ -16,22 +16,17 @@ mod tcp_listener;
 mod tls;
 mod watched_stream;
 
-#[doc(hidden)]
-pub use byte_stream::{BoxedIo, ByteStream};
-#[doc(hidden)]
-pub use dialer::{Dialer, InvalidAddress};
+pub(crate) use byte_stream::{BoxedIo, ByteStream};
+pub(crate) use dialer::Dialer;
 pub(crate) use dns::Redial;
-#[doc(hidden)]
-pub use grpc_server::{Incoming, serve, tcp_incoming};
+pub(crate) use grpc_server::{Incoming, serve};
 pub(crate) use grpc_server::{WINDOW, incoming_with_tls};
-#[doc(hidden)]
-pub use http_client::send_request;
+pub(crate) use http_client::send_request;
 pub(crate) use http_client::{PooledClient, send_request_through};
 pub(crate) use patience::Patience;
 pub(crate) use port_guards::{Admission, GuardedAcceptor, bearer, http_server, relay_header};
 pub(crate) use progress::Progress;
-#[doc(hidden)]
-pub use tcp_listener::bind_cluster_port;
+pub(crate) use tcp_listener::bind_cluster_port;
 pub(crate) use tcp_listener::{Acceptor, listen_advice};
 pub use tcp_listener::{ListenError, listen};
 pub(crate) use tls::{

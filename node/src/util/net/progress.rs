@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::util::lock::Lock as _;
+
 /// When bytes of a large message last moved on a connection, in either direction, or on any of
 /// several connections. Clones share the time.
 ///
@@ -112,7 +114,7 @@ impl Progress {
     }
 
     fn times(&self) -> MutexGuard<'_, Times> {
-        self.0.times.lock().expect("no code panics under this lock")
+        self.0.times.locked()
     }
 }
 

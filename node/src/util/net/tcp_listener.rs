@@ -58,7 +58,7 @@ fn is_any_ipv6(address: SocketAddr) -> bool {
 
 /// Binds the port for other nodes, and returns the bound address too. Unlike [`listen`], it
 /// accepts a host name.
-pub async fn bind_cluster_port(address: &str) -> io::Result<(SocketAddr, TcpListener)> {
+pub(crate) async fn bind_cluster_port(address: &str) -> io::Result<(SocketAddr, TcpListener)> {
     let listener = match address.parse() {
         Ok(address) if is_any_ipv6(address) => listen(address)?,
         _ => TcpListener::bind(address).await?,

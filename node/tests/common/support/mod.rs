@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use flotilla::adapter::{Encoded, Outbox, OutboxLimits};
-use flotilla::engineio::{CloseReason, EngineConfig, Message, Packet};
+use flotilla::config::EngineConfig;
+use flotilla::internals::adapter::{Encoded, Outbox, OutboxLimits};
+use flotilla::internals::engineio::{CloseReason, Message, Packet};
+use flotilla::internals::socketio::Kind;
+use flotilla::internals::transport::{Accept, ConnectionHandler, Pages, Refusal, Transport};
+use flotilla::server::{Engine, Handshake};
 use flotilla::socketio::Payload;
-use flotilla::socketio::codec::Kind;
-use flotilla::transport::{
-    Accept, ConnectionHandler, Engine, Handshake, Pages, Refusal, Transport,
-};
 use futures_util::{SinkExt, StreamExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
@@ -205,7 +205,7 @@ impl Node {
         let tasks = TaskTracker::new();
         let shutdown = CancellationToken::new();
         let transport = Transport::new(
-            flotilla::transport::TransportSettings {
+            flotilla::internals::transport::TransportSettings {
                 engine,
                 outbox,
                 keep_alive,

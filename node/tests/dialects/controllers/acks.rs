@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use flotilla::apps::controllers::{Error, controller};
-use flotilla::metrics;
+use flotilla::internals::metrics;
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use flotilla::adapter::RecoveryConfig;
 use flotilla::apps::controllers::{Error, SocketServer, State, controller};
+use flotilla::config::RecoveryConfig;
 use flotilla::server::{NamespaceHandle, Reason, Session, Socket};
 use serde_json::{Map, Value, json};
 

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use flotilla::adapter::RecoveryConfig;
-use flotilla::config::Config;
+use flotilla::config::{Config, RecoveryConfig};
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
 

@@ -1,6 +1,6 @@
 //! Tests the effects and questions of a worker, for clients of its own node and of another one.
 
-use flotilla::adapter::DeliveryMode;
+use flotilla::config::DeliveryMode;
 use serde_json::json;
 
 use super::raw_worker::RawWorker;

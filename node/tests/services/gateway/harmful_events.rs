@@ -9,7 +9,12 @@ use super::{gauge, start, start_two};
 async fn event_beyond_the_size_of_a_message_between_nodes_reaches_its_worker() {
     const BYTES: usize = 11 << 20;
     let nodes = start_two(|config| config.engine.max_payload_bytes = 16 << 20).await;
-    gauge(&nodes[1], "feature_level", flotilla::state::FeatureLevel::LATEST.number().into()).await;
+    gauge(
+        &nodes[1],
+        "feature_level",
+        flotilla::internals::state::FeatureLevel::LATEST.number().into(),
+    )
+    .await;
     let mut worker = RawWorker::open(&nodes[0]).await;
     let (mut client, socket) = worker.serve(&nodes[1]).await;
     let files = [0, 1, 2].map(|num| json!({"_placeholder": true, "num": num}));

@@ -16,7 +16,12 @@ fn hello() -> Value {
 /// Links a worker that can move to the first node, and waits until the second one knows it.
 async fn open_mover([node, other]: [&TestNode; 2]) -> RawWorker {
     for node in [node, other] {
-        gauge(node, "feature_level", flotilla::state::FeatureLevel::LATEST.number().into()).await;
+        gauge(
+            node,
+            "feature_level",
+            flotilla::internals::state::FeatureLevel::LATEST.number().into(),
+        )
+        .await;
     }
     let mut worker = RawWorker::with_hello(node, hello()).await;
     worker.take("welcome").await;
@@ -150,7 +155,12 @@ async fn worker_that_cannot_move_hands_over_and_its_closes_end_before_drained() 
 #[tokio::test]
 async fn link_that_its_worker_has_replaced_ends_at_once() {
     let nodes = start_two(|_config| {}).await;
-    gauge(&nodes[1], "feature_level", flotilla::state::FeatureLevel::LATEST.number().into()).await;
+    gauge(
+        &nodes[1],
+        "feature_level",
+        flotilla::internals::state::FeatureLevel::LATEST.number().into(),
+    )
+    .await;
     let mut silent = RawWorker::with_hello(&nodes[0], json!({"version": 1})).await;
     let link = silent.take("welcome").await[1]["link"].take();
     let _client = silent.serve(&nodes[1]).await;

@@ -10,8 +10,7 @@ mod placement;
 mod raw_worker;
 mod sessions;
 
-use flotilla::adapter::DeliveryMode;
-use flotilla::config::{App, Config, NamespaceConfig};
+use flotilla::config::{App, Config, DeliveryMode, NamespaceConfig};
 
 use crate::common::{PATIENCE, TestNode, gauge, start_with};
 

@@ -37,7 +37,7 @@ impl Node {
         let tunnels = Tunnels::new(peers.clone(), None);
         let routes = Routes::new(tunnels.service());
         let stop = shutdown.clone().cancelled_owned();
-        let served = net::serve(net::tcp_incoming(listener), routes, stop);
+        let served = net::serve(net::incoming_with_tls(listener, None), routes, stop);
         tasks.spawn(async move { served.await.unwrap() });
         Self { address, peers, tunnels, shutdown, tasks }
     }

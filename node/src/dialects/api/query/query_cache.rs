@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use serde_json::Value;
 
 use super::{Query, QueryError, QueryLimits};
+use crate::util::lock::Lock as _;
 
 /// Compiled queries by their JSON text. A query stays here as long as a subscription uses it.
 ///
@@ -66,7 +67,7 @@ impl QueryCache {
     }
 
     fn cache(&self) -> MutexGuard<'_, CacheEntries> {
-        self.cache.lock().expect("nothing panics while it holds the queries")
+        self.cache.locked()
     }
 }
 

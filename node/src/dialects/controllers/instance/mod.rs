@@ -26,6 +26,7 @@ use super::sequence::{Invocation, Reply};
 use super::server_state::ServerState;
 use crate::protocol::socketio::{Payload, to_payload};
 use crate::server::{Companion, Context, Occasion, SharedAck, Socket};
+use crate::util::lock::Lock as _;
 use crate::util::metrics;
 use event_matcher::{EventMatcher, Matches};
 use waiting::{Next, WaitingEvents};
@@ -188,7 +189,7 @@ impl<C: Controller> Instance<C> {
     }
 
     fn phase(&self) -> MutexGuard<'_, InstancePhase<C>> {
-        self.phase.lock().expect("nothing panics while it holds a phase")
+        self.phase.locked()
     }
 }
 

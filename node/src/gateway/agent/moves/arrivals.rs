@@ -11,7 +11,8 @@ use super::agent_state::AgentState;
 use crate::gateway::agent::cores::move_plan::ANSWER_TICKS;
 use crate::gateway::agent::stream::worker_stream::{StreamEnd, WorkerStream};
 use crate::gateway::protocol::{ArrivalToken, Frames, Hello, MoveTicket, TICK};
-use crate::gateway::{Arrival, Gateway, lock};
+use crate::gateway::{Arrival, Gateway};
+use crate::util::lock::Lock as _;
 use crate::util::ticks::every;
 
 /// Keeps an [`Arrival`] listed, so that it counts as a worker until its agent runs.
@@ -22,7 +23,7 @@ pub(crate) struct ListedArrival<'a> {
 
 impl Drop for ListedArrival<'_> {
     fn drop(&mut self) {
-        lock(&self.gateway.arrivals).remove(&self.id);
+        self.gateway.arrivals.locked().remove(&self.id);
     }
 }
 
@@ -36,7 +37,8 @@ impl Gateway {
         stream: &mut WorkerStream,
     ) -> Result<(AgentState, ListedArrival<'_>), StreamEnd> {
         let ticket: MoveTicket = ticket.parse().map_err(|_| StreamEnd::UnknownTicket)?;
-        if lock(&self.agents).contains_key(&ticket.agent) || self.channel_of(ticket.agent).is_none()
+        if self.agents.locked().contains_key(&ticket.agent)
+            || self.channel_of(ticket.agent).is_none()
         {
             return Err(StreamEnd::UnknownTicket);
         }
@@ -47,7 +49,7 @@ impl Gateway {
         let id = crate::util::random::number();
         let (complete, state) = oneshot::channel();
         {
-            let mut arrivals = lock(&self.arrivals);
+            let mut arrivals = self.arrivals.locked();
             let is_full = self.own_worker_count() + arrivals.len() >= ticket.limit;
             if (is_full && !is_preferred) || self.stopping.is_cancelled() {
                 return Err(StreamEnd::EnoughWorkers);
@@ -94,7 +96,7 @@ impl Gateway {
 
     /// Adds a part of the state that an old agent has sent. Returns false if its link has ended.
     pub(crate) fn add_state(&self, id: u64, part: &Bytes, is_last: bool) -> bool {
-        let mut arrivals = lock(&self.arrivals);
+        let mut arrivals = self.arrivals.locked();
         let Some(arrival) = arrivals.get_mut(&id) else { return false };
         arrival.state.extend_from_slice(part);
         if !is_last {

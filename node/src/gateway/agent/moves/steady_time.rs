@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::gateway::{Gateway, lock};
+use crate::gateway::Gateway;
 use crate::state::Incarnation;
 use crate::transport::Accept as _;
+use crate::util::lock::Lock as _;
 
 const STEADY_TIME: Duration = Duration::from_secs(5);
 
@@ -15,7 +16,7 @@ impl Gateway {
     /// [`STEADY_TIME`]. It must be called at least once a second.
     pub(crate) fn check_steady(&self) -> bool {
         let healthy = self.healthy_incarnation();
-        let mut since = lock(&self.healthy_since);
+        let mut since = self.healthy_since.locked();
         if since.map(|(incarnation, _)| incarnation) != healthy {
             *since = healthy.map(|incarnation| (incarnation, Instant::now()));
         }

@@ -22,12 +22,13 @@ use tracing::{debug, info, warn};
 
 use super::metered_stream::MeteredStream;
 use super::worker_stream::{StreamEnd, WorkerStream};
+use crate::gateway::Gateway;
 use crate::gateway::agent::agent_task;
 use crate::gateway::agent::moves::death_checks;
 use crate::gateway::protocol::{Hello, VERSION};
-use crate::gateway::{Gateway, lock};
 use crate::transport::Accept as _;
 use crate::util::limits::{Rate, RateUsage};
+use crate::util::lock::Lock as _;
 use crate::util::metrics::worker_metrics::LINKS_REFUSED;
 use crate::util::net::{Admission, BoxedIo, GuardedAcceptor, bearer, relay_header};
 
@@ -139,7 +140,7 @@ impl WorkerHandshake {
 
     /// Reports a refusal that an operator must fix. Logs at most about one line a second.
     fn warn_of_refusal(&self, reason: impl Display) {
-        if lock(&self.warnings).admit(Rate::per_second(NonZeroUsize::MIN), Instant::now()) {
+        if self.warnings.locked().admit(Rate::per_second(NonZeroUsize::MIN), Instant::now()) {
             warn!(address = %self.address, %reason, "worker cannot connect");
         }
     }

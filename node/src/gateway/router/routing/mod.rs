@@ -40,9 +40,6 @@ pub(super) use socket_table::{SocketDetails, SocketTable};
 pub(crate) use worker_pool::WorkerNamespaces;
 pub(crate) use worker_queue::WorkerId;
 
-/// The released log target, which the filters of users may name.
-pub(super) const LOG_TARGET: &str = "flotilla::apps::services::gateway::clients::router_workers";
-
 /// In which state the router gets a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SocketStart {

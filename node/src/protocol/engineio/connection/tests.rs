@@ -150,8 +150,12 @@ fn bad_packet_closes_with_parse_error() {
 #[test]
 fn nothing_follows_a_close() {
     let (mut connection, now) = connection(TransportKind::WebSocket);
-    connection.close(CloseReason::ServerShutdown);
-    connection.close(CloseReason::TransportError);
+    connection.close_because(
+        crate::protocol::engineio::ServerCause::Unspecified(CloseReason::ServerShutdown).into(),
+    );
+    connection.close_because(
+        crate::protocol::engineio::ServerCause::Unspecified(CloseReason::TransportError).into(),
+    );
     connection.handle_packet(text("late"), now);
     connection.handle_deadline(now + INTERVAL + TIMEOUT);
     assert_eq!(outputs(&mut connection), [Output::Close(CloseReason::ServerShutdown)]);
@@ -299,7 +303,9 @@ fn one_websocket_may_probe_and_none_after_the_upgrade() {
 #[test]
 fn close_during_an_upgrade_closes_the_probe_too() {
     let (mut connection, _) = probed();
-    connection.close(CloseReason::ForcedClose);
+    connection.close_because(
+        crate::protocol::engineio::ServerCause::Unspecified(CloseReason::ForcedClose).into(),
+    );
     assert_eq!(
         outputs(&mut connection),
         [Output::CloseProbe, Output::Close(CloseReason::ForcedClose)]

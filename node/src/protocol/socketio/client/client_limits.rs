@@ -44,7 +44,7 @@ impl Limits {
     ///
     /// The exception: all events before the answer to a CONNECT share the size of one message (at
     /// least 1 MB), attachments included. Middleware has not accepted their client yet.
-    pub fn for_payloads(max_payload_bytes: usize) -> Self {
+    pub(crate) fn for_payloads(max_payload_bytes: usize) -> Self {
         let limits = Self::default();
         let message = u32::try_from(max_payload_bytes).unwrap_or(u32::MAX);
         let event = message.saturating_mul(u32::from(limits.max_attachments));

@@ -19,7 +19,7 @@ pub struct Received {
 
 impl Received {
     /// The namespace that the packet is for.
-    pub fn namespace(&self) -> &ByteString {
+    pub(crate) fn namespace(&self) -> &ByteString {
         match &self.packet {
             Packet::Connect { namespace, .. }
             | Packet::Disconnect { namespace }
@@ -32,7 +32,7 @@ impl Received {
 impl Client {
     /// Decodes the content of one Engine.IO message. Returns the packet if the message completes
     /// one. Pass the packet to [`handle_packet`](Self::handle_packet) before the next message.
-    pub fn decode(&mut self, message: Message) -> Option<Received> {
+    pub(crate) fn decode(&mut self, message: Message) -> Option<Received> {
         if self.closed {
             // The decoder of another parser may have failed.
             if self.decoder.is_none() {

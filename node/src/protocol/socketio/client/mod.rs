@@ -6,9 +6,9 @@
 //! the client.
 
 mod attachments;
-pub(super) mod client_limits;
+pub(crate) mod client_limits;
 pub(super) mod dropped_events;
-pub(super) mod message_decoding;
+pub(crate) mod message_decoding;
 pub(super) mod namespace_map;
 mod v4;
 
@@ -121,6 +121,7 @@ pub enum Output {
 impl Client {
     /// `connect_by` is the time at which the connection ends if the client has not connected to
     /// any namespace.
+    #[cfg(feature = "planted-bugs")]
     pub fn new(connect_by: Instant, limits: Limits) -> Self {
         Self::for_revision(Revision::V4, connect_by, limits)
     }
@@ -155,6 +156,7 @@ impl Client {
     }
 
     /// Handles the content of one Engine.IO message.
+    #[cfg(feature = "planted-bugs")]
     pub fn handle_message(&mut self, message: Message) {
         if let Some(received) = self.decode(message) {
             self.handle_packet(received);
@@ -162,7 +164,7 @@ impl Client {
     }
 
     /// Handles a packet from [`decode`](Self::decode).
-    pub fn handle_packet(&mut self, received: Received) {
+    pub(crate) fn handle_packet(&mut self, received: Received) {
         if self.closed {
             return;
         }
@@ -176,7 +178,7 @@ impl Client {
     /// Early accept: the server has answered the CONNECT, but the cluster does not know the socket
     /// yet. The client's events wait until [`handle_accepted`](Self::handle_accepted). Acks and
     /// DISCONNECT packets do not wait.
-    pub fn handle_provisional(&mut self, namespace: &str) {
+    pub(crate) fn handle_provisional(&mut self, namespace: &str) {
         if let Some(state @ NamespaceState::Connecting) = self.state_mut(namespace) {
             *state = NamespaceState::Provisional;
             self.connect_by = None;
@@ -192,13 +194,13 @@ impl Client {
     }
 
     /// Whether events are waiting for a namespace to accept the client.
-    pub fn has_queued_events(&self) -> bool {
+    pub(crate) fn has_queued_events(&self) -> bool {
         self.early.is_some()
     }
 
     /// Whether events are waiting that arrived after an early accept. They wait only until the
     /// cluster knows the socket.
-    pub fn awaits_commit(&self) -> bool {
+    pub(crate) fn awaits_commit(&self) -> bool {
         self.early.as_ref().is_some_and(|early| early.provisional_bytes > 0)
     }
 
@@ -224,7 +226,7 @@ impl Client {
     /// Whether the server may accept the CONNECT to `namespace`, which was the last output. If
     /// not, answer with [`handle_rejected`](Self::handle_rejected). The connection stays open,
     /// because its client would only reconnect and ask for the same namespaces again.
-    pub fn check_limits(&self, namespace: &str) -> Result<(), ProtocolError> {
+    pub(crate) fn check_limits(&self, namespace: &str) -> Result<(), ProtocolError> {
         codec::check_namespace(namespace)?;
         if self.is_connect_too_long {
             return Err(ProtocolError::IllegalNamespace);
@@ -266,7 +268,7 @@ impl Client {
     }
 
     /// The time at which to call [`handle_deadline`](Self::handle_deadline).
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.connect_by
     }
 

@@ -50,6 +50,7 @@ async fn start(options: Options) -> Result<Raft, RaftStartError> {
     options.raft.check()?;
     options.cluster.check()?;
     let threads = match options.threads {
+        #[cfg(feature = "planted-bugs")]
         Threads::Shared => 0,
         Threads::Own => options.raft.own_threads(&options.cluster, &options.address),
     };
@@ -273,7 +274,7 @@ impl Raft {
     /// Opens the data of the node, and starts to look for its cluster. [`status`](Self::status)
     /// tells when the node has joined one. For this, the caller must serve
     /// [`routes`](Self::routes).
-    pub async fn start(options: Options) -> Result<Self, RaftStartError> {
+    pub(crate) async fn start(options: Options) -> Result<Self, RaftStartError> {
         start(options).await
     }
 }

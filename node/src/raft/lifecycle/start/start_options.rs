@@ -19,6 +19,7 @@ pub enum Threads {
     /// answers heartbeats in time, however busy the other threads are.
     Own,
     /// The threads of the caller, for simulations, which have only one.
+    #[cfg(feature = "planted-bugs")]
     Shared,
 }
 

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use crate::raft::base::types::MemberInfo;
 use crate::state::NodeId;
+use crate::util::lock::Lock as _;
 
 /// An original that has responded beside its clone keeps its address for this long. A clone asks
 /// several times a second, so it would otherwise win at the first slow response.
@@ -50,6 +51,6 @@ impl AddressClaims {
     }
 
     fn state(&self) -> MutexGuard<'_, ClaimState> {
-        self.state.lock().expect("no code panics under this lock")
+        self.state.locked()
     }
 }

@@ -13,6 +13,7 @@ use tracing::warn;
 use crate::raft::base::disk_times::SLOW_SYNC;
 use crate::raft::base::types::MemberInfo;
 use crate::raft::membership::health::Sickness;
+use crate::util::lock::Lock as _;
 
 /// How long a finding lasts. That is a few rounds of the survey, even if calls time out.
 const LIFETIME: Duration = Duration::from_secs(8);
@@ -295,7 +296,7 @@ impl Findings {
 
     /// The rows that have not ended.
     fn rows(&self) -> MutexGuard<'_, BTreeMap<String, Row>> {
-        let mut rows = self.rows.lock().expect("no code panics under this lock");
+        let mut rows = self.rows.locked();
         rows.retain(|_, row| Instant::now() < row.until);
         rows
     }

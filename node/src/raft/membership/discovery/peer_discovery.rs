@@ -18,6 +18,7 @@ use crate::raft::membership::forming::{PeerReport, has_seed_answered};
 use crate::raft::membership::raft_shared::RaftShared;
 use crate::raft::network::wire::{member_from_wire, member_to_wire};
 use crate::state::NodeId;
+use crate::util::lock::Lock as _;
 
 /// How long a seed or member may take to answer. The next round asks it again.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -230,7 +231,7 @@ pub(in crate::raft::membership) fn remember_seen(shared: &RaftShared, reports: &
     let mut seen: BTreeMap<NodeId, MemberInfo> =
         reports.iter().map(|report| (report.node, report.member.clone())).collect();
     seen.insert(shared.me, shared.member.clone());
-    *shared.seen.lock().expect("no code panics under this lock") = seen;
+    *shared.seen.locked() = seen;
 }
 
 /// Answers a `Meet` call: which cluster this node has, and which nodes it sees.
@@ -257,7 +258,7 @@ pub(crate) async fn meet(shared: &RaftShared, request: proto::MeetRequest) -> pr
             shared.callers().note_member(caller, Instant::now());
         }
     }
-    let seen = members_to_wire(&shared.seen.lock().expect("no code panics under this lock"));
+    let seen = members_to_wire(&shared.seen.locked());
     proto::MeetReply {
         from: Some(member_to_wire(shared.me, &shared.member)),
         cluster,

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::state::NodeId;
+use crate::util::lock::Lock as _;
 
 /// A call counts for this long. That is two rounds of the health check, even if calls time out.
 const RECENT: Duration = Duration::from_secs(3);
@@ -54,7 +55,7 @@ impl LastSeen {
     }
 
     fn times(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
-        self.0.lock().expect("no code panics under this lock")
+        self.0.locked()
     }
 }
 
@@ -101,11 +102,11 @@ impl Contacts {
     }
 
     pub(in crate::raft) fn note_leader_heard(&self) {
-        *self.heard_leader.lock().expect("no code panics under this lock") = Some(Instant::now());
+        *self.heard_leader.locked() = Some(Instant::now());
     }
 
     pub(in crate::raft) fn last_heard_leader(&self) -> Option<Instant> {
-        *self.heard_leader.lock().expect("no code panics under this lock")
+        *self.heard_leader.locked()
     }
 
     fn peers(&self, wanted: impl Fn(&LinkState) -> bool) -> Vec<NodeId> {

@@ -9,6 +9,7 @@ use tracing::info;
 use super::diagnosis::Sickness;
 use crate::raft::base::lag::Lag;
 use crate::state::NodeId;
+use crate::util::lock::Lock as _;
 
 /// Why a node that runs serves neither clients nor workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +100,7 @@ impl OwnHealth {
     }
 
     pub(super) fn lag(&self) -> MutexGuard<'_, Lag> {
-        self.lag.lock().expect("no code panics under this lock")
+        self.lag.locked()
     }
 
     fn change(&self, change: impl FnOnce(&mut Causes)) {
@@ -113,7 +114,7 @@ impl OwnHealth {
     }
 
     fn causes(&self) -> MutexGuard<'_, Causes> {
-        self.causes.lock().expect("no code panics under this lock")
+        self.causes.locked()
     }
 }
 

@@ -14,6 +14,7 @@ use super::known_levels::KnownLevels;
 use super::leader_notes::LeaderNotes;
 use super::leases::Leases;
 use crate::state::NodeId;
+use crate::util::lock::Lock as _;
 
 /// When the leader ends unused sessions early, to make room for new ones.
 #[derive(Clone, Copy, Debug)]
@@ -74,15 +75,15 @@ impl LeaderState {
     }
 
     pub(in crate::raft) fn set_grace(&self, until: Instant) {
-        *self.grace.lock().expect("no code panics under this lock") = until;
+        *self.grace.locked() = until;
     }
 
     pub(super) fn has_grace(&self, now: Instant) -> bool {
-        now < *self.grace.lock().expect("no code panics under this lock")
+        now < *self.grace.locked()
     }
 
     pub(super) fn failed_changes(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.failed_changes.lock().expect("no code panics under this lock")
+        self.failed_changes.locked()
     }
 
     /// Notes the result of a change of the membership that `node` has asked for.
@@ -96,21 +97,21 @@ impl LeaderState {
     }
 
     pub(super) fn broken_links(&self) -> MutexGuard<'_, BrokenLinks> {
-        self.broken_links.lock().expect("no code panics under this lock")
+        self.broken_links.locked()
     }
 
     /// The leases that this leader has granted.
     pub(super) fn leases(&self) -> MutexGuard<'_, Leases> {
-        self.leases.lock().expect("no code panics under this lock")
+        self.leases.locked()
     }
 
     /// The feature levels that the nodes have reported.
     pub(super) fn known_levels(&self) -> MutexGuard<'_, KnownLevels> {
-        self.known_levels.lock().expect("no code panics under this lock")
+        self.known_levels.locked()
     }
 
     /// The stages and clocks that the nodes have reported.
     pub(super) fn notes(&self) -> MutexGuard<'_, LeaderNotes> {
-        self.notes.lock().expect("no code panics under this lock")
+        self.notes.locked()
     }
 }

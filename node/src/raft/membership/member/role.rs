@@ -25,7 +25,7 @@ impl Role {
     }
 
     /// The label of the metric.
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Leader => "leader",
             Self::Follower => "follower",

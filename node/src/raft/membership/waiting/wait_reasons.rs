@@ -2,6 +2,8 @@
 
 use std::sync::{Mutex, MutexGuard};
 
+use crate::util::lock::Lock as _;
+
 #[derive(Debug, Default)]
 pub(crate) struct WaitReasons(Mutex<WaitState>);
 
@@ -30,6 +32,6 @@ impl WaitReasons {
     }
 
     fn state(&self) -> MutexGuard<'_, WaitState> {
-        self.0.lock().expect("no code panics under this lock")
+        self.0.locked()
     }
 }

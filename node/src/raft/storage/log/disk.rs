@@ -11,7 +11,7 @@ mod sync_waiter;
 
 use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -26,6 +26,7 @@ use crate::raft::base::disk_times::DiskTimes;
 use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
 use crate::raft::config::Durability;
 use crate::raft::storage::mark::Mark;
+use crate::util::lock::Lock as _;
 use log_directory::{file_numbers, is_headless};
 use open_log::{LIMITS, LogLimits, OpenLog};
 
@@ -107,21 +108,21 @@ impl DiskLog {
     }
 
     pub(super) fn read(&self, start: u64, end: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
-        self.lock().read(start, end, max_bytes)
+        self.log.locked().read(start, end, max_bytes)
     }
 
     pub(super) fn purged_and_last(&self) -> (Option<LogId>, Option<LogId>) {
-        let log = self.lock();
+        let log = self.log.locked();
         (log.state.purged, log.state.last)
     }
 
     pub(super) fn vote(&self) -> Option<Vote> {
-        self.lock().state.vote
+        self.log.locked().state.vote
     }
 
     pub(super) async fn save_vote(&self, vote: Vote) -> io::Result<()> {
         let (sender, written) = oneshot::channel();
-        self.lock().save_vote(vote, WriteWaiter::Caller(sender))?;
+        self.log.locked().save_vote(vote, WriteWaiter::Caller(sender))?;
         written.await.map_err(|_| io::Error::other("the log's thread ended"))??;
         if let Some(mark) = &self.vote_mark
             && let Ok(Err(error)) =
@@ -144,19 +145,19 @@ impl DiskLog {
     }
 
     pub(super) fn disk_times(&self) -> DiskTimes {
-        self.lock().disk_times.clone()
+        self.log.locked().disk_times.clone()
     }
 
     pub(super) fn damage(&self) -> Option<String> {
-        self.lock().damage.clone()
+        self.log.locked().damage.clone()
     }
 
     pub(super) fn committed(&self) -> Option<LogId> {
-        self.lock().state.committed
+        self.log.locked().state.committed
     }
 
     pub(super) fn save_committed(&self, committed: Option<LogId>) {
-        let mut log = self.lock();
+        let mut log = self.log.locked();
         log.state.committed = committed;
         log.committed_changed = true;
     }
@@ -166,19 +167,15 @@ impl DiskLog {
         entries: impl IntoIterator<Item = Entry>,
         callback: IOFlushed<TypeConfig>,
     ) -> io::Result<()> {
-        self.lock().append(entries, callback)
+        self.log.locked().append(entries, callback)
     }
 
     pub(super) fn truncate_after(&self, last: Option<LogId>) -> io::Result<()> {
-        self.lock().truncate_after(last)
+        self.log.locked().truncate_after(last)
     }
 
     pub(super) fn purge(&self, upto: LogId) -> io::Result<()> {
-        self.lock().purge(upto)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, OpenLog> {
-        self.log.lock().expect("nothing panics while it holds the log")
+        self.log.locked().purge(upto)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::storage::IOFlushed;
@@ -11,6 +11,7 @@ use tokio_util::task::TaskTracker;
 use super::read_limit::{entry_len, take_bytes};
 use crate::raft::base::disk_times::DiskTimes;
 use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
+use crate::util::lock::Lock as _;
 
 /// Clones share one log: a simulated machine gives it to its next process.
 #[derive(Clone, Debug, Default)]
@@ -57,6 +58,7 @@ struct SlowDisk {
 
 impl MemoryLog {
     /// A log whose entries and votes count as stored only `sync_time` after they were written.
+    #[cfg(feature = "planted-bugs")]
     pub(crate) fn slow(sync_time: Duration) -> Self {
         let disk = SlowDisk {
             sync_time,
@@ -71,8 +73,9 @@ impl MemoryLog {
 
     /// Simulates a crash of the machine: removes what was not synced, and returns the number of
     /// lost writes.
+    #[cfg(feature = "planted-bugs")]
     pub(crate) fn crash(&self) -> usize {
-        let mut inner = self.lock();
+        let mut inner = self.0.locked();
         inner.times = DiskTimes::default();
         let Some(disk) = &mut inner.disk else { return 0 };
         let lost = std::mem::take(&mut disk.unsynced).len();
@@ -83,7 +86,7 @@ impl MemoryLog {
     }
 
     pub(super) fn read(&self, start: u64, end: u64, max_bytes: usize) -> Vec<Entry> {
-        let image = &self.lock().image;
+        let image = &self.0.locked().image;
         let entries = image.entries.range(start..end);
         let entries = entries.map(|(_, entry)| Ok::<_, Infallible>(entry.clone()));
         let Ok(entries) = take_bytes(entries, max_bytes);
@@ -91,30 +94,30 @@ impl MemoryLog {
     }
 
     pub(super) fn purged_and_last(&self) -> (Option<LogId>, Option<LogId>) {
-        let image = &self.lock().image;
+        let image = &self.0.locked().image;
         (image.purged, image.last().or(image.purged))
     }
 
     pub(super) fn bytes(&self, start: u64, end: u64) -> u64 {
-        let image = &self.lock().image;
+        let image = &self.0.locked().image;
         image.entries.range(start..end.max(start)).map(|(_, entry)| entry_len(entry) as u64).sum()
     }
 
     pub(super) fn vote(&self) -> Option<Vote> {
-        self.lock().image.vote
+        self.0.locked().image.vote
     }
 
     /// Stores the vote. It is durable once this returns.
     pub(super) async fn save_vote(&self, vote: Vote) {
         let written = self.write(LogWrite::Vote(vote));
-        if self.lock().disk.is_some() {
+        if self.0.locked().disk.is_some() {
             self.wait_for_disk().await;
-            self.lock().sync_to(written);
+            self.0.locked().sync_to(written);
         }
     }
 
     pub(super) fn committed(&self) -> Option<LogId> {
-        self.lock().image.committed
+        self.0.locked().image.committed
     }
 
     pub(super) fn save_committed(&self, committed: Option<LogId>) {
@@ -128,7 +131,7 @@ impl MemoryLog {
         stored: IOFlushed<TypeConfig>,
     ) {
         let written = self.write(LogWrite::Append(entries.into_iter().collect()));
-        let mut inner = self.lock();
+        let mut inner = self.0.locked();
         let sync_time = inner.disk.as_ref().map_or(Duration::ZERO, |disk| disk.sync_time);
         let Some(disk) = inner.disk.as_mut().filter(|_| !sync_time.is_zero()) else {
             inner.sync_to(written);
@@ -154,7 +157,7 @@ impl MemoryLog {
 
     /// Returns the number of the write among all writes to a slow disk.
     fn write(&self, write: LogWrite) -> usize {
-        let mut inner = self.lock();
+        let mut inner = self.0.locked();
         inner.image.apply(&write);
         let Some(disk) = &mut inner.disk else { return 0 };
         disk.unsynced.push(write);
@@ -166,7 +169,7 @@ impl MemoryLog {
     async fn sync(self) {
         loop {
             let (written, waiting) = {
-                let mut inner = self.lock();
+                let mut inner = self.0.locked();
                 let Some(disk) = &mut inner.disk else { return };
                 if disk.waiting.is_empty() {
                     disk.syncing = false;
@@ -176,7 +179,7 @@ impl MemoryLog {
                 (written, std::mem::take(&mut disk.waiting))
             };
             self.wait_for_disk().await;
-            self.lock().sync_to(written);
+            self.0.locked().sync_to(written);
             for stored in waiting {
                 stored.io_completed(Ok(()));
             }
@@ -187,7 +190,8 @@ impl MemoryLog {
     async fn wait_for_disk(&self) {
         let times = self.disk_times();
         let began = times.begin();
-        let sync_time = || self.lock().disk.as_ref().map_or(Duration::ZERO, |disk| disk.sync_time);
+        let sync_time =
+            || self.0.locked().disk.as_ref().map_or(Duration::ZERO, |disk| disk.sync_time);
         while began.elapsed() < sync_time() {
             let left = sync_time().saturating_sub(began.elapsed());
             tokio::time::sleep(left.min(Duration::from_millis(500))).await;
@@ -197,18 +201,14 @@ impl MemoryLog {
     }
 
     pub(super) fn disk_times(&self) -> DiskTimes {
-        self.lock().times.clone()
+        self.0.locked().times.clone()
     }
 
     #[cfg(feature = "planted-bugs")]
     pub(crate) fn set_sync_time(&self, sync_time: Duration) {
-        if let Some(disk) = &mut self.lock().disk {
+        if let Some(disk) = &mut self.0.locked().disk {
             disk.sync_time = sync_time;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, MemoryLogState> {
-        self.0.lock().expect("nothing panics while it holds the log")
     }
 }
 

@@ -66,7 +66,7 @@ async fn recovery_keeps_all_that_the_other_files_have() {
         let data_dir = machines.data_dir(0);
         damage(&data_dir.join(directory), extension);
         assert!(matches!(inspect(&data_dir).await, Err(RaftStartError::Damaged { .. })));
-        assert_eq!(recover(&data_dir).await.unwrap().sessions, 60, "{directory}");
+        assert_eq!(recover(&data_dir, |_damage| {}).await.unwrap().sessions, 60, "{directory}");
     }
 }
 
@@ -96,7 +96,7 @@ async fn recovery_continues_after_a_kill_at_each_of_its_moves() {
     let mut machines = Machines::new(1, 1).await;
     compacted_node(&mut machines).await.kill().await;
     let data_dir = machines.data_dir(0);
-    let before = recover(&data_dir).await.unwrap().before;
+    let before = recover(&data_dir, |_damage| {}).await.unwrap().before;
     let new = data_dir.join("recovered");
     let parts = [Identity::FILE, "log", "snapshots"];
     let away = parts.map(|part| (data_dir.join(part), before.join(part)));
@@ -110,7 +110,11 @@ async fn recovery_continues_after_a_kill_at_each_of_its_moves() {
         let storage = Storage::Directory { path: data_dir.clone(), durability: Durability::Fsync };
         let refusal = storage.load_or_reset_identity().unwrap_err().to_string();
         assert!(refusal.contains("run it again"), "after {done} moves: {refusal}");
-        assert_eq!(recover(&data_dir).await.unwrap().sessions, 60, "after {done} moves");
+        assert_eq!(
+            recover(&data_dir, |_damage| {}).await.unwrap().sessions,
+            60,
+            "after {done} moves"
+        );
         assert!(!new.exists() && parts.iter().all(|part| before.join(part).exists()));
     }
 }
@@ -122,7 +126,7 @@ async fn recovery_keeps_what_precedes_the_damage_and_the_damaged_file() {
     add_sessions(&node, 60).await;
     node.kill().await;
     let (path, bytes) = damage(&machines.data_dir(0).join("log"), "wal");
-    let recovered = recover(&machines.data_dir(0)).await.unwrap();
+    let recovered = recover(&machines.data_dir(0), |_damage| {}).await.unwrap();
     assert!((20..=30).contains(&recovered.sessions), "{recovered:?}");
     let kept = recovered.before.join("log").join(path.file_name().unwrap());
     assert_eq!(fs::read(kept).unwrap(), bytes);

@@ -2,7 +2,7 @@
 //! `pending_session.rs` has the rules.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytestring::ByteString;
 use foldhash::fast::FixedState;
@@ -21,6 +21,7 @@ use crate::raft::Receipt;
 use crate::server::base::error::Error;
 use crate::state::{SessionId, State};
 use crate::util::errors::ErrorKind;
+use crate::util::lock::Lock as _;
 use crate::util::metrics::CLIENT_LIMITS;
 use crate::util::random;
 
@@ -45,12 +46,12 @@ impl PendingWrites {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().is_empty()
+        self.sessions.locked_despite_panics().is_empty()
     }
 
     /// Returns the object and its revision, with the pending writes of this node.
     pub(in crate::server) fn read(&self, cluster: &Cluster, id: SessionId) -> (Object, u64) {
-        if let Some(pending) = self.lock().get(&id) {
+        if let Some(pending) = self.sessions.locked_despite_panics().get(&id) {
             return (pending.object.clone(), pending.revision);
         }
         let (revision, object) = committed(cluster, id);
@@ -63,7 +64,7 @@ impl PendingWrites {
         cluster: &Cluster,
         id: SessionId,
     ) -> (ByteString, u64) {
-        if let Some(pending) = self.lock().get(&id) {
+        if let Some(pending) = self.sessions.locked_despite_panics().get(&id) {
             let text = serde_json::to_string(&pending.object).expect("a JSON object is JSON");
             return (text.into(), pending.revision);
         }
@@ -74,7 +75,7 @@ impl PendingWrites {
 
     /// Whether this node has a pending write of the session.
     pub(in crate::server) fn has(&self, id: SessionId) -> bool {
-        self.lock().contains_key(&id)
+        self.sessions.locked_despite_panics().contains_key(&id)
     }
 
     /// Proposes a write that is based on the pending ones, or queues it while refused writes are
@@ -91,7 +92,7 @@ impl PendingWrites {
         let mut write = Write::new(edit, session_ref, done);
         let mut finished = FinishedEdits::new();
         loop {
-            let (revision, object) = match self.lock().get_mut(&id) {
+            let (revision, object) = match self.sessions.locked_despite_panics().get_mut(&id) {
                 Some(PendingSession { retries: Some(retries), .. }) => {
                     queue_behind(retries, write, &mut finished);
                     return false;
@@ -109,7 +110,7 @@ impl PendingWrites {
                 };
             // The lock is held while the write is proposed, so that the writes are in the log in
             // the order in which they are based on each other.
-            let mut sessions = self.lock();
+            let mut sessions = self.sessions.locked_despite_panics();
             match sessions.entry(id) {
                 Entry::Vacant(entry) => {
                     let pending = entry.insert(PendingSession::new(revision, object));
@@ -152,7 +153,7 @@ impl PendingWrites {
         while let Some(receipt) = self.first_receipt(id) {
             let answer = receipt.await;
             let mut finished = FinishedEdits::new();
-            let must_retry = match self.lock().get_mut(&id) {
+            let must_retry = match self.sessions.locked_despite_panics().get_mut(&id) {
                 Some(pending) => {
                     pending.handle_answer(answer, || committed(cluster, id), &mut finished)
                 }
@@ -166,7 +167,7 @@ impl PendingWrites {
 
     /// Returns the receipt of the first write. Removes the session if it has no pending write.
     fn first_receipt(&self, id: SessionId) -> Option<Receipt> {
-        let mut sessions = self.lock();
+        let mut sessions = self.sessions.locked_despite_panics();
         let Entry::Occupied(mut pending) = sessions.entry(id) else { return None };
         match pending.get_mut().writes.front_mut() {
             Some(first) => first.receipt.take(),
@@ -188,7 +189,7 @@ impl PendingWrites {
             });
             match value {
                 Ok(value) => {
-                    if let Some(pending) = self.lock().get_mut(&id) {
+                    if let Some(pending) = self.sessions.locked_despite_panics().get_mut(&id) {
                         propose(pending, cluster, id, value, write);
                     }
                 }
@@ -200,17 +201,13 @@ impl PendingWrites {
     /// Returns the next write to repeat, with the revision and the object on which to base it. If
     /// none is left, ends the retries, so that new writes are proposed directly again.
     fn next_retry(&self, id: SessionId) -> Option<(Write, u64, Object)> {
-        let mut sessions = self.lock();
+        let mut sessions = self.sessions.locked_despite_panics();
         let pending = sessions.get_mut(&id)?;
         let next = pending.retries.as_mut()?.pop_front();
         if next.is_none() {
             pending.retries = None;
         }
         next.map(|write| (write, pending.revision, pending.object.clone()))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<SessionId, PendingSession, FixedState>> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

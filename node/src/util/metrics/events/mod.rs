@@ -43,6 +43,8 @@ use sender::EndedSockets;
 use series::{EventSeries, write_logins, write_series};
 use shard::Shard;
 
+use crate::util::lock::Lock as _;
+
 pub(crate) use profile::Symptom;
 pub(crate) use sender::Sender;
 pub(crate) use series::OTHER_EVENTS;
@@ -141,27 +143,27 @@ impl EventMonitor {
         sender: Sender,
         visitor: Option<Visitor>,
     ) {
-        let Some(visitor) = visitor else { return lock(&self.logins).handle_recovery() };
-        lock(&self.logins).handle_admission(sender, visitor);
-        lock(&self.namespace_logins).handle_admission(namespace, sender, visitor);
+        let Some(visitor) = visitor else { return self.logins.locked().handle_recovery() };
+        self.logins.locked().handle_admission(sender, visitor);
+        self.namespace_logins.locked().handle_admission(namespace, sender, visitor);
     }
 
     /// `namespace` is `None` for a handshake.
     pub(crate) fn handle_refusal(&self, namespace: Option<&str>, visitor: Visitor, now: Instant) {
-        lock(&self.logins).handle_refusal(visitor, now);
+        self.logins.locked().handle_refusal(visitor, now);
         if let Some(namespace) = namespace {
-            lock(&self.namespace_logins).handle_refusal(namespace, visitor, now);
+            self.namespace_logins.locked().handle_refusal(namespace, visitor, now);
         }
     }
 
     /// `login` is the client, if the failed handler decides about its login.
     pub(crate) fn handle_connect_failure(&self, login: Option<Visitor>, now: Instant) {
-        lock(&self.logins).handle_failure(login, now);
+        self.logins.locked().handle_failure(login, now);
     }
 
     /// Must be called every second, with the number of this node's sockets.
     pub(crate) fn note_sockets(&self, count: u64, now: Instant) {
-        lock(&self.logins).note_sockets(count, now);
+        self.logins.locked().note_sockets(count, now);
     }
 
     pub(crate) fn handle_end(&self, socket: u64) {
@@ -170,15 +172,15 @@ impl EventMonitor {
 
     /// Must be called every second.
     pub(crate) fn collect(&self, now: Instant) {
-        let mut collected = lock(&self.collected);
+        let mut collected = self.collected.locked();
         let Collected { profiles, series } = &mut *collected;
         if series.is_empty() {
             let labels = self.listed.iter().map(String::as_str).chain([OTHER_EVENTS]);
             series.extend(labels.map(EventSeries::new));
         }
         let (samples, ended) = self.take_samples(profiles, now);
-        lock(&self.logins).collect(&ended, now);
-        lock(&self.namespace_logins).collect(&ended, now);
+        self.logins.locked().collect(&ended, now);
+        self.namespace_logins.locked().collect(&ended, now);
         series.iter_mut().for_each(|it| it.awaited = 0);
         for (name, sample) in &samples {
             let series = &mut series[self.series_index(name)];
@@ -208,7 +210,7 @@ impl EventMonitor {
         let mut samples = BTreeMap::<String, NameSample>::new();
         for AlignedShard(shard) in self.shards.iter() {
             let expectation_of = |name: &str| profiles.get(name)?.expectation();
-            let ended = lock(shard).collect(now, expectation_of, |name, sample| {
+            let ended = shard.locked().collect(now, expectation_of, |name, sample| {
                 let sum = samples.entry(name.to_owned()).or_default();
                 sum.counts.add(&sample.counts);
                 sum.awaited += sample.awaited;
@@ -228,18 +230,18 @@ impl EventMonitor {
         let mut text = String::new();
         write_series(&self.series(now), &mut text);
         let is_locked_out = self.locked_out(now).is_some();
-        write_logins(&lock(&self.logins), is_locked_out, now, &mut text);
+        write_logins(&self.logins.locked(), is_locked_out, now, &mut text);
         text
     }
 
     fn locked_out(&self, now: Instant) -> Option<u64> {
-        let of_node = lock(&self.logins).locked_out(now);
-        of_node.or_else(|| lock(&self.namespace_logins).locked_out(now))
+        let of_node = self.logins.locked().locked_out(now);
+        of_node.or_else(|| self.namespace_logins.locked().locked_out(now))
     }
 
     fn series(&self, now: Instant) -> Vec<EventSeries> {
         self.collect(now);
-        let collected = lock(&self.collected);
+        let collected = self.collected.locked();
         let mut series = collected.series.clone();
         for (name, profile) in &collected.profiles {
             let is_listed = self.is_listed(name);
@@ -258,12 +260,12 @@ impl EventMonitor {
     /// events.
     pub(crate) fn findings(&self, now: Instant) -> Vec<Finding> {
         let mut findings = Vec::new();
-        for (name, profile) in &lock(&self.collected).profiles {
+        for (name, profile) in &self.collected.locked().profiles {
             let finding = |(symptom, count)| Finding { event: name.clone(), symptom, count };
             findings.extend(profile.symptoms(now).map(finding));
         }
         findings.sort_by_key(|finding| Reverse(finding.count));
-        let failures = lock(&self.logins).failures(now);
+        let failures = self.logins.locked().failures(now);
         let of_logins = [
             (Symptom::RefusedLogins, self.locked_out(now)),
             (Symptom::FailingConnections, failures),
@@ -276,7 +278,7 @@ impl EventMonitor {
 
     /// The longest normal wait for listed events that are slow by design. Usually zero.
     pub(crate) fn expected_wait(&self, now: Instant) -> Duration {
-        let collected = lock(&self.collected);
+        let collected = self.collected.locked();
         self.listed
             .iter()
             .filter_map(|name| collected.profiles.get(name))
@@ -296,11 +298,6 @@ impl EventMonitor {
 
     #[inline]
     fn shard(&self, socket: u64) -> MutexGuard<'_, Shard> {
-        lock(&self.shards[socket as usize % SHARDS].0)
+        self.shards[socket as usize % SHARDS].0.locked()
     }
-}
-
-#[inline]
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("nothing panics while it counts events")
 }

@@ -415,7 +415,7 @@ fn flood_of_invented_names_is_bounded_and_hides_no_incident() {
         }
         traffic.play(1, &[]);
         assert!(traffic.awaited() <= MAX_AWAITED);
-        assert!(lock(&traffic.monitor.collected).profiles.len() < MAX_PROFILES);
+        assert!(traffic.monitor.collected.locked().profiles.len() < MAX_PROFILES);
     }
     assert_eq!(traffic.play(1, &[]), [MissingAcks]);
 }

@@ -40,7 +40,7 @@ impl ChainStatus {
                     .push(format!("is damaged: certificate {number} is not X.509; copy it again"));
                 continue;
             };
-            periods.extend(certificate.validity().map(|period| (number, period)));
+            periods.push((number, certificate.validity()));
             let lacking = usages.iter().filter(|usage| number == 1 && !certificate.allows(**usage));
             faults.extend(lacking.map(|Usage { name, .. }| {
                 format!("lacks the extended key usage {name}; issue it again with {name}")

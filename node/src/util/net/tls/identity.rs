@@ -49,7 +49,7 @@ impl Identity {
                 )));
             }
         }
-        if own.is_some_and(|own| own.is_version_1) {
+        if own.is_some_and(|own| own.is_version_1()) {
             return Err(certificate.error(
                 "has a certificate of X.509 version 1, and version 3 is needed; issue it again with \
                  an extension such as subjectAltName (`openssl x509 -req -extfile FILE`)",
@@ -75,5 +75,6 @@ impl Identity {
 fn position_of_key(chain: &[CertificateDer<'_>], key: &dyn SigningKey) -> Option<usize> {
     let public_key = key.public_key()?;
     let mut certificates = chain.iter().map(|der| Certificate::parse(der));
-    certificates.position(|parsed| parsed.is_some_and(|parsed| parsed.has_public_key(&public_key)))
+    certificates
+        .position(|parsed| parsed.is_some_and(|parsed| parsed.public_key().raw == &*public_key))
 }

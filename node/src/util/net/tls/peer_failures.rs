@@ -6,6 +6,8 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use tokio::time::Instant;
 
+use crate::util::lock::Lock as _;
+
 /// How long a peer must keep closing connections without a TLS error before this is logged. A peer
 /// that is shutting down does the same for a short time.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
@@ -29,7 +31,7 @@ impl PeerFailures {
     /// Records a failure, and returns whether to log it. A failure `is_definite` if a shutdown of
     /// the peer cannot explain it.
     pub(super) fn add(&self, peer: &str, is_definite: bool, now: Instant) -> bool {
-        let mut peers = self.0.lock().expect("no code panics under this lock");
+        let mut peers = self.0.locked();
         if peers.len() >= MAX_PEERS && !peers.contains_key(peer) {
             peers.retain(|_, failing| now < failing.since + MAX_AGE);
             if peers.len() >= MAX_PEERS {
@@ -45,7 +47,7 @@ impl PeerFailures {
 
     /// Records a success. Returns whether to log it, because a failure was logged before.
     pub(super) fn clear(&self, peer: &str) -> bool {
-        let mut peers = self.0.lock().expect("no code panics under this lock");
+        let mut peers = self.0.locked();
         peers.remove(peer).is_some_and(|failing| failing.is_logged)
     }
 }

@@ -2,12 +2,12 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
-use der::asn1::AnyRef;
-use der::{Decode as _, Tag, Tagged as _};
 use serde_json::{Value, json};
+use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
+use x509_parser::public_key::{PublicKey, RSAPublicKey};
 
 use super::pem_text::{Section, sections, text_of};
-use super::x509::{Certificate, ECDSA, ED25519, P256, P384, RSA, parts};
+use super::x509::{Certificate, curve_of};
 
 /// One key for each public key or certificate of a file. Empty if the file is not in PEM.
 pub(crate) fn public_keys_in(file: &[u8]) -> Result<Vec<Value>, &'static str> {
@@ -51,35 +51,36 @@ fn is_private(section: &Section<'_>) -> bool {
 
 /// Reads a certificate, a `SubjectPublicKeyInfo` (RFC 5280), or an `RSAPublicKey` (RFC 8017).
 fn jwk_of(der: &[u8]) -> Option<Value> {
-    let info = match Certificate::parse(der) {
-        Some(certificate) => certificate.public_key,
-        None => AnyRef::from_der(der).ok()?,
-    };
-    let [algorithm, key] = parts(info)[..] else { return None };
-    if key.tag() != Tag::BitString {
-        return rsa_jwk(info);
+    if let Some(certificate) = Certificate::parse(der) {
+        return jwk_of_info(certificate.public_key());
     }
-    // A BIT STRING begins with the number of its unused bits.
-    let key = key.value().get(1..)?;
-    let on_curve = |curve: &str| {
-        // An uncompressed point (SEC 1, section 2.3.3).
-        let point = key.strip_prefix(&[4])?;
-        let (x, y) = point.split_at(point.len() / 2);
-        Some(json!({"kty": "EC", "crv": curve, "x": encoded(x), "y": encoded(y)}))
-    };
-    match parts(algorithm).into_iter().map(AnyRef::value).collect::<Vec<_>>()[..] {
-        [RSA, ..] => rsa_jwk(AnyRef::from_der(key).ok()?),
-        [ECDSA, P256] => on_curve("P-256"),
-        [ECDSA, P384] => on_curve("P-384"),
-        [ED25519] => Some(json!({"kty": "OKP", "crv": "Ed25519", "x": encoded(key)})),
+    if let Ok(([], info)) = SubjectPublicKeyInfo::from_der(der) {
+        return jwk_of_info(&info);
+    }
+    let Ok(([], key)) = RSAPublicKey::from_der(der) else { return None };
+    // The parser also accepts a private key, which begins with its version.
+    (key.modulus.len() > 1).then(|| rsa_jwk(&key))
+}
+
+fn jwk_of_info(info: &SubjectPublicKeyInfo<'_>) -> Option<Value> {
+    if let Ok(PublicKey::RSA(key)) = info.parsed() {
+        return Some(rsa_jwk(&key));
+    }
+    let key = &*info.subject_public_key.data;
+    match curve_of(info)? {
+        "Ed25519" => Some(json!({"kty": "OKP", "crv": "Ed25519", "x": encoded(key)})),
+        curve @ ("P-256" | "P-384") => {
+            // An uncompressed point (SEC 1, section 2.3.3).
+            let point = key.strip_prefix(&[4])?;
+            let (x, y) = point.split_at(point.len() / 2);
+            Some(json!({"kty": "EC", "crv": curve, "x": encoded(x), "y": encoded(y)}))
+        }
         _ => None,
     }
 }
 
-fn rsa_jwk(key: AnyRef<'_>) -> Option<Value> {
-    let [n, e] = parts(key)[..] else { return None };
-    ([key.tag(), n.tag(), e.tag()] == [Tag::Sequence, Tag::Integer, Tag::Integer])
-        .then(|| json!({"kty": "RSA", "n": encoded(n.value()), "e": encoded(e.value())}))
+fn rsa_jwk(key: &RSAPublicKey<'_>) -> Value {
+    json!({"kty": "RSA", "n": encoded(key.modulus), "e": encoded(key.exponent)})
 }
 
 fn encoded(number: &[u8]) -> String {

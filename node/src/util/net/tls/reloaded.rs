@@ -2,13 +2,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::FileError;
+use crate::util::lock::Lock as _;
 use crate::util::system;
 
 /// The minimum time between two checks of the files.
@@ -65,7 +66,7 @@ impl<T: Clone> Reloaded<T> {
     /// This blocks for as long as it takes to read a few small files, after each change of them,
     /// and at each check while they cannot be used.
     pub(super) fn current(&self) -> T {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         if state.checked_at.elapsed() >= CHECK_INTERVAL {
             state.checked_at = Instant::now();
             if state.failure.is_some() || versions_of(&self.files) != state.versions {
@@ -78,7 +79,7 @@ impl<T: Clone> Reloaded<T> {
     /// Reads the files now, and logs the result even if it is the same as before.
     pub(super) fn reload(&self) {
         if !self.files.is_empty() {
-            let mut state = self.lock();
+            let mut state = self.state.locked();
             state.failure = None;
             self.read_into(&mut state);
         }
@@ -97,10 +98,6 @@ impl<T: Clone> Reloaded<T> {
                 state.failure = Some(error);
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Loaded<T>> {
-        self.state.lock().expect("no code panics under this lock")
     }
 }
 

@@ -1,148 +1,116 @@
-//! Reads the fields of a certificate (RFC 5280, section 4.1) that messages to operators need, and
-//! its public key. Nothing here verifies a certificate: rustls does that.
+//! Reads the fields of a certificate that messages to operators need. Nothing here verifies a
+//! certificate: rustls does that.
 
 use std::ops::RangeInclusive;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
-use der::{Decode as _, Tag, Tagged as _};
+use x509_parser::asn1_rs::{Any, Class, Tag, oid};
+use x509_parser::oid_registry::{
+    OID_EC_P256, OID_KEY_TYPE_EC_PUBLIC_KEY, OID_NIST_EC_P384, OID_NIST_EC_P521,
+    OID_PKCS1_RSASSAPSS, OID_SIG_ED448, OID_SIG_ED25519,
+};
+use x509_parser::prelude::{
+    ASN1Time, ExtendedKeyUsage, FromDer as _, SubjectPublicKeyInfo, X509Certificate, X509Version,
+};
+use x509_parser::public_key::PublicKey;
 
 /// The fix for a key of another kind.
 pub(super) const SUPPORTED_KEYS: &str =
     "use a key of ECDSA P-256 or P-384, Ed25519, or RSA with 2048, 3072 or 4096 bits";
 
-// Object identifiers, as DER encodes them.
-const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1D, 0x25];
-pub(super) const RSA: &[u8] = &[0x2A, 0x86, 0x48, 0x86, 0xF7, 0x0D, 1, 1, 1];
-const RSA_PSS: &[u8] = &[0x2A, 0x86, 0x48, 0x86, 0xF7, 0x0D, 1, 1, 10];
-pub(super) const ECDSA: &[u8] = &[0x2A, 0x86, 0x48, 0xCE, 0x3D, 2, 1];
-pub(super) const P256: &[u8] = &[0x2A, 0x86, 0x48, 0xCE, 0x3D, 3, 1, 7];
-pub(super) const P384: &[u8] = &[0x2B, 0x81, 4, 0, 34];
-const P521: &[u8] = &[0x2B, 0x81, 4, 0, 35];
-pub(super) const ED25519: &[u8] = &[0x2B, 0x65, 0x70];
-const ED448: &[u8] = &[0x2B, 0x65, 0x71];
-
 /// A value of the extension "extended key usage".
 #[derive(Clone, Copy)]
 pub(super) struct Usage {
     pub(super) name: &'static str,
-    identifier: &'static [u8],
+    is_in: fn(&ExtendedKeyUsage<'_>) -> bool,
 }
 
-pub(super) const SERVER_AUTH: Usage =
-    Usage { name: "serverAuth", identifier: &[0x2B, 6, 1, 5, 5, 7, 3, 1] };
-pub(super) const CLIENT_AUTH: Usage =
-    Usage { name: "clientAuth", identifier: &[0x2B, 6, 1, 5, 5, 7, 3, 2] };
+pub(super) const SERVER_AUTH: Usage = Usage { name: "serverAuth", is_in: |all| all.server_auth };
+pub(super) const CLIENT_AUTH: Usage = Usage { name: "clientAuth", is_in: |all| all.client_auth };
 
-pub(super) struct Certificate<'a> {
-    pub(super) is_version_1: bool,
-    validity: AnyRef<'a>,
-    pub(super) public_key: AnyRef<'a>,
-    extensions: Vec<AnyRef<'a>>,
-}
+pub(super) struct Certificate<'a>(X509Certificate<'a>);
 
 impl<'a> Certificate<'a> {
     pub(super) fn parse(der: &'a [u8]) -> Option<Self> {
-        let fields = parts(*parts(AnyRef::from_der(der).ok()?).first()?);
-        let is_version_1 = !has_number(*fields.first()?, 0);
-        let [_serial, _algorithm, _issuer, validity, _subject, public_key, optional @ ..] =
-            &fields[usize::from(!is_version_1)..]
-        else {
-            return None;
-        };
-        let lists = optional.iter().copied().filter(|field| has_number(*field, 3)).flat_map(parts);
-        let extensions = lists.flat_map(parts).collect();
-        Some(Self { is_version_1, validity: *validity, public_key: *public_key, extensions })
+        X509Certificate::from_der(der).ok().map(|(_rest, certificate)| Self(certificate))
     }
 
-    pub(super) fn validity(&self) -> Option<RangeInclusive<SystemTime>> {
-        let [from, until] = parts(self.validity)[..] else { return None };
-        // The only dates that `der` refuses, and clients accept, are those before 1970.
-        Some(time(from).unwrap_or(UNIX_EPOCH)..=time(until)?)
+    pub(super) fn is_version_1(&self) -> bool {
+        self.0.version() == X509Version::V1
+    }
+
+    pub(super) fn public_key(&self) -> &SubjectPublicKeyInfo<'_> {
+        self.0.public_key()
+    }
+
+    /// A date before 1970 counts as that year.
+    pub(super) fn validity(&self) -> RangeInclusive<SystemTime> {
+        let time = |it: ASN1Time| UNIX_EPOCH + Duration::from_secs(it.timestamp().max(0) as u64);
+        time(self.0.validity().not_before)..=time(self.0.validity().not_after)
     }
 
     /// A certificate without the extension allows every usage.
     pub(super) fn allows(&self, usage: Usage) -> bool {
-        self.extensions.iter().all(|extension| match parts(*extension)[..] {
-            [name, .., value] if name.value() == EXTENDED_KEY_USAGE => {
-                let mut usages = parts(value).into_iter().flat_map(parts);
-                usages.any(|allowed| allowed.value() == usage.identifier)
-            }
-            _ => true,
-        })
-    }
-
-    /// Whether the certificate is for this `SubjectPublicKeyInfo`.
-    pub(super) fn has_public_key(&self, der: &[u8]) -> bool {
-        AnyRef::from_der(der).is_ok_and(|key| key == self.public_key)
+        let listed = self.0.extended_key_usage();
+        listed.is_ok_and(|listed| listed.is_none_or(|it| (usage.is_in)(it.value)))
     }
 
     /// Names the kind of the key, if ring cannot sign with such a key.
     pub(super) fn unsupported_key(&self) -> Option<String> {
-        let [algorithm, key] = parts(self.public_key)[..] else { return None };
-        let algorithm = parts(algorithm);
-        let parameters = algorithm.get(1).copied().unwrap_or(AnyRef::NULL);
-        let kind = match (algorithm.first()?.value(), parameters.value()) {
-            (ECDSA, P256 | P384) | (ED25519, _) => return None,
-            (RSA, _) => {
-                let bits = rsa_bits(key)?;
-                return (![2048, 3072, 4096].contains(&bits))
-                    .then(|| format!("RSA with {bits} bits"));
-            }
-            (ECDSA, P521) => "ECDSA P-521",
-            (ECDSA, _) if parameters.tag() == Tag::Sequence => {
+        let info = self.public_key();
+        if let Ok(PublicKey::RSA(key)) = info.parsed() {
+            let bits = 8 * key.modulus.strip_prefix(&[0]).unwrap_or(key.modulus).len();
+            return (![2048, 3072, 4096].contains(&bits)).then(|| format!("RSA with {bits} bits"));
+        }
+        let algorithm = &info.algorithm.algorithm;
+        let parameters = info.algorithm.parameters.as_ref().map(Any::tag);
+        let kind = match curve_of(info) {
+            Some("P-521") => "ECDSA P-521",
+            Some(_) => return None,
+            None if *algorithm == OID_PKCS1_RSASSAPSS => "RSA-PSS",
+            None if *algorithm == OID_SIG_ED448 => "Ed448",
+            None if *algorithm != OID_KEY_TYPE_EC_PUBLIC_KEY => "another algorithm, such as DSA",
+            None if parameters == Some(Tag::Sequence) => {
                 "ECDSA with explicit parameters in place of a named curve"
             }
-            (ECDSA, _) => "ECDSA on another curve, such as secp256k1",
-            (RSA_PSS, _) => "RSA-PSS",
-            (ED448, _) => "Ed448",
-            _ => "another algorithm, such as DSA",
+            None => "ECDSA on another curve, such as secp256k1",
         };
         Some(kind.to_owned())
     }
 }
 
+/// The name of a key's curve in a JSON Web Key.
+pub(super) fn curve_of(key: &SubjectPublicKeyInfo<'_>) -> Option<&'static str> {
+    if key.algorithm.algorithm == OID_SIG_ED25519 {
+        return Some("Ed25519");
+    }
+    let curve = key.algorithm.parameters.as_ref()?.as_oid().ok()?;
+    let names = [(OID_EC_P256, "P-256"), (OID_NIST_EC_P384, "P-384"), (OID_NIST_EC_P521, "P-521")];
+    names.into_iter().find_map(|(known, name)| (known == curve).then_some(name))
+}
+
 /// Splits a certificate from the trust settings that OpenSSL may have put behind it.
 pub(super) fn split(der: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (_certificate, trust) = AnyRef::from_der_partial(der).ok()?;
+    let (trust, _certificate) = Any::from_der(der).ok()?;
     Some(der.split_at(der.len() - trust.len()))
 }
 
 /// Whether trust settings of OpenSSL reject their certificate for TLS, or for everything.
 pub(super) fn is_distrusted(trust: &[u8]) -> bool {
-    const ANY_USAGE: &[u8] = &[0x55, 0x1D, 0x25, 0];
-    let settings = AnyRef::from_der(trust).map(parts).unwrap_or_default();
-    let mut rejected = settings.into_iter().filter(|part| has_number(*part, 0)).flat_map(parts);
-    let usages = [ANY_USAGE, SERVER_AUTH.identifier, CLIENT_AUTH.identifier];
-    rejected.any(|usage| usages.contains(&usage.value()))
+    // Any usage, serverAuth and clientAuth.
+    let usages = [oid!(2.5.29.37.0), oid!(1.3.6.1.5.5.7.3.1), oid!(1.3.6.1.5.5.7.3.2)];
+    let settings = values(trust).flat_map(|settings| values(settings.data));
+    let rejected = settings.filter(|it| (it.class(), it.tag()) == (Class::ContextSpecific, Tag(0)));
+    rejected
+        .flat_map(|list| values(list.data))
+        .any(|it| it.as_oid().is_ok_and(|it| usages.contains(&it)))
 }
 
-/// The values inside of a value, up to the first one that is malformed.
-pub(super) fn parts(value: AnyRef<'_>) -> Vec<AnyRef<'_>> {
-    let (mut parts, mut rest) = (Vec::new(), value.value());
-    while let Ok((part, behind)) = AnyRef::from_der_partial(rest) {
-        parts.push(part);
-        rest = behind;
-    }
-    parts
-}
-
-/// Whether this is the optional field `[number]`.
-fn has_number(value: AnyRef<'_>, number: u32) -> bool {
-    value.tag().is_context_specific() && value.tag().number().value() == number
-}
-
-fn time(value: AnyRef<'_>) -> Option<SystemTime> {
-    let since_epoch = match value.tag() {
-        Tag::UtcTime => value.decode_as::<UtcTime>().ok()?.to_unix_duration(),
-        _ => value.decode_as::<GeneralizedTime>().ok()?.to_unix_duration(),
-    };
-    Some(UNIX_EPOCH + since_epoch)
-}
-
-fn rsa_bits(key: AnyRef<'_>) -> Option<usize> {
-    // A BIT STRING begins with the number of its unused bits.
-    let numbers = parts(AnyRef::from_der(key.value().get(1..)?).ok()?);
-    let modulus = numbers.first()?.value();
-    Some(8 * modulus.strip_prefix(&[0]).unwrap_or(modulus).len())
+/// Consecutive values in DER, up to the first one that is malformed.
+fn values(mut der: &[u8]) -> impl Iterator<Item = Any<'_>> {
+    std::iter::from_fn(move || {
+        let (rest, value) = Any::from_der(der).ok()?;
+        der = rest;
+        Some(value)
+    })
 }

@@ -27,7 +27,7 @@ use tracing::warn;
 
 use super::super::crashes::{UnconfirmedCrash, losses_of};
 use super::super::{
-    Action, Facts, HandoverCause, Item, LOG_TARGET, LastEvents, SocketStep, Suspension, WorkerId,
+    Action, Facts, HandoverCause, Item, LastEvents, SocketStep, Suspension, WorkerId,
 };
 use super::Router;
 #[cfg(feature = "planted-bugs")]
@@ -200,7 +200,10 @@ impl Router {
         let Some(worker) = self.workers.get_mut(id) else { return };
         if let events @ 1.. = worker.queue.retain_sent_events(|it| facts.is_connected(it)) {
             DROPS_EVENT_WORKER.add(events as u64);
-            warn!(target: LOG_TARGET, events, "events of closed sockets may be lost: this node was declared dead or is out of service");
+            warn!(
+                events,
+                "events of closed sockets may be lost: this node was declared dead or is out of service"
+            );
         }
     }
 
@@ -262,7 +265,7 @@ impl Router {
             return Vec::new();
         };
         if routed.progress.handle_worker_lost() {
-            warn!(target: LOG_TARGET, socket = %routed.details().id, "client turned away: its workers were lost before their verdict");
+            warn!(socket = %routed.details().id, "client turned away: its workers were lost before their verdict");
             self.actions.push(Action::Socket(socket, SocketStep::CancelAdmission));
         }
         routed.acks.count_loss(at, has_crashed);

@@ -21,8 +21,8 @@ use super::waiting::WaitingConnections;
 use super::worker_pool::{Worker, WorkerPool};
 use super::worker_queue::QueuedItem;
 use super::{
-    Action, AdmissionKind, Chooser, EndOrder, Facts, Item, LOG_TARGET, SocketStep, SocketTable,
-    Stage, Suspension, WorkerChoice, WorkerId,
+    Action, AdmissionKind, Chooser, EndOrder, Facts, Item, SocketStep, SocketTable, Stage,
+    Suspension, WorkerChoice, WorkerId,
 };
 use crate::gateway::GatewayConfig;
 use crate::gateway::protocol::{AgentUpdate, ConnectionNumber, FrameBatch, SLOTS, SocketNumber};
@@ -108,7 +108,7 @@ impl Router {
         // One line for all sockets, because a stuck worker may have thousands.
         if let Some(first) = late.iter().find_map(|(_, socket)| self.table.socket(*socket)) {
             let socket = first.details().id;
-            warn!(target: LOG_TARGET, %socket, sockets = late.len(), "no verdict of a worker in time; sending held events anyway");
+            warn!(%socket, sockets = late.len(), "no verdict of a worker in time; sending held events anyway");
         }
         late.into_iter().for_each(|(number, _)| self.forward(number));
     }

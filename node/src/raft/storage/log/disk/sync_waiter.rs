@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 
 use super::WriteWaiter;
 use super::open_log::OpenLog;
+use crate::util::lock::Lock as _;
 
 /// Waits until a log has stored all that was written to it.
 #[derive(Clone)]
@@ -26,7 +27,7 @@ impl SyncWaiter {
     /// The index of the last committed entry that was written. The log never again ends before it.
     pub(crate) fn last_committed(&self) -> Option<u64> {
         let log = self.0.upgrade()?;
-        let log = log.lock().expect("nothing panics while it holds the log");
+        let log = log.locked();
         Some(log.state.committed?.index.min(log.state.last?.index))
     }
 
@@ -34,7 +35,7 @@ impl SyncWaiter {
     /// hole, which only the mark tells from damage.
     pub(crate) fn allow_zeros(&self) -> io::Result<()> {
         let Some(log) = self.0.upgrade() else { return Ok(()) };
-        log.lock().expect("nothing panics while it holds the log").writer.allow_zeros()
+        log.locked().writer.allow_zeros()
     }
 
     /// Resolves once all earlier writes are stored. Returns an error if a write failed, or if the
@@ -43,7 +44,7 @@ impl SyncWaiter {
         let (sender, written) = oneshot::channel();
         {
             let log = self.0.upgrade().ok_or_else(|| io::Error::other("the log is closed"))?;
-            let mut log = log.lock().expect("nothing panics while it holds the log");
+            let mut log = log.locked();
             log.notify_when_synced(WriteWaiter::Caller(sender))?;
         }
         written.await.map_err(|_| io::Error::other("the log's thread ended"))?

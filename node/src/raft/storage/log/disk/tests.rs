@@ -36,7 +36,7 @@ async fn append(log: &DiskLog, entries: impl IntoIterator<Item = Entry>) {
 
 /// Simulates a disk that is full from now on.
 fn fill(log: &DiskLog, durability: Durability) {
-    let mut log = log.lock();
+    let mut log = log.log.locked();
     let files = LogFiles::open(&log.directory, log.open_number(), durability).unwrap();
     log.writer = LogWriter::new(files.fill()).unwrap();
 }
@@ -144,11 +144,11 @@ async fn entries_of_closed_files_are_read_back_from_disk() {
             append(&log, [entry(index, 100)]).await;
         }
         assert!(files(directory.path()).len() > 4);
-        assert!(log.lock().cached < 10, "most entries have left the memory");
+        assert!(log.log.locked().cached < 10, "most entries have left the memory");
         assert_eq!(log.read(0, 100, usize::MAX).unwrap(), entries(0..20));
         drop(log);
         let log = DiskLog::open_with(directory.path(), durability, SMALL).unwrap();
-        assert!(log.lock().cached < 10, "and were not all kept when they were read at start");
+        assert!(log.log.locked().cached < 10, "and were not all kept when they were read at start");
         assert_eq!(log.read(3, 17, usize::MAX).unwrap(), entries(3..17));
     }
 }
@@ -282,7 +282,7 @@ async fn unwritten_sectors_end_the_log_unless_they_were_synced() {
     let (directory, path) = (directory.path(), path_of(directory.path(), 0));
     let log = DiskLog::open(directory, Durability::Os).unwrap();
     append(&log, entries(0..10)).await;
-    let synced = log.lock().open_bytes as usize;
+    let synced = log.log.locked().open_bytes as usize;
     append(&log, entries(10..50)).await;
     drop(log);
     let whole = fs::read(&path).unwrap();
@@ -327,9 +327,9 @@ async fn small_writes_go_into_zeros_and_large_ones_add_none() {
     append(&log, entries(1..50)).await;
     assert_eq!(len(), prepared);
     append(&log, [entry(50, 1 << 20)]).await;
-    assert_eq!(len(), log.lock().open_bytes);
+    assert_eq!(len(), log.log.locked().open_bytes);
     append(&log, entries(51..52)).await;
-    let records = log.lock().open_bytes;
+    let records = log.log.locked().open_bytes;
     assert!(len() > records);
     drop(log);
     assert_eq!(len(), records);
@@ -391,7 +391,7 @@ async fn flipped_bit_before_the_zeros_is_found() {
     let path = path_of(directory.path(), 0);
     let log = open_with_zeros(directory.path(), LIMITS);
     append(&log, entries(0..10)).await;
-    let end = log.lock().open_bytes as usize;
+    let end = log.log.locked().open_bytes as usize;
     let bytes = fs::read(&path).unwrap();
     drop(log);
     for at in end - 130..end {
