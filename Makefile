@@ -160,7 +160,7 @@ PGO ?=
 OTHER_SYSTEM := $(if $(filter Windows_NT,$(OS)),Windows,$(filter-out Linux,$(shell uname -s 2> /dev/null)))
 ifneq ($(OTHER_SYSTEM),)
 ifneq ($(filter-out test-build,$(filter test test-% quick,$(MAKECMDGOALS))),)
-$(error these tests need Linux. Run $(if $(filter Windows,$(OTHER_SYSTEM)),them in WSL 2. Or run: cargo test --package flotilla --lib -- storage:: system::,make smoke instead))
+$(error these tests need Linux. Run $(if $(filter Windows,$(OTHER_SYSTEM)),them in WSL 2. Or run: cargo test --package flotilla --features planted-bugs --lib -- storage:: system::,make smoke instead))
 endif
 # The durability of deploy/local.toml must detect a reboot, which only Linux allows.
 ifeq ($(filter dev run,$(MAKECMDGOALS)),)
@@ -451,7 +451,7 @@ programs: tools web ## Builds the programs that the suites of make test-all run.
 	@$(BUILD_PROGRAMS)
 
 # The packages of `make part-test`.
-NODE_ALONE := --package flotilla --package flotilla-macros
+NODE_ALONE := --package flotilla --package flotilla-macros --features flotilla/planted-bugs
 
 released-binaries: ## Builds the program of the last release for the tests.
 	@cluster-tests/released/binary.sh --or-skip $(LAST_RELEASE)

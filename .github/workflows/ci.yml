@@ -167,7 +167,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           save-if: ${{ github.ref == 'refs/heads/main' }}
-      - run: "cargo test --locked --profile quick --package flotilla --lib -- storage:: system::"
+      - run: "cargo test --locked --profile quick --package flotilla --features planted-bugs --lib -- storage:: system::"
       - run: cargo build --locked --profile quick --package flotilla --bin flotilla --example chat
       - name: Three nodes for development get ready
         run: |

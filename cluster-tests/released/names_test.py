@@ -50,13 +50,13 @@ def chart_values(tree: Path) -> Iterator[str]:
 
 def names(tree: Path, program: Path) -> dict[str, set[str]]:
     """The names that one version has, by their kind."""
-    calls = json.loads(read(tree, "node/src/push/openapi.json"))["paths"]
+    calls = json.loads(read(tree, "node/src/**/push/openapi.json"))["paths"]
     return {
         "settings": set(re.findall(r"(?m)^(?:# )?([\w.]+) (?:=|is not set)", output(program, "settings"))),
         "commands and flags": set(commands_and_flags(program)),
         "variables": set(re.findall(r"\bFLOTILLA_[A-Z]+(?:_[A-Z]+)*\b", read(tree, *NODE, *WORKERS))),
         "metrics": set(re.findall(r'"((?:flotilla|process)_\w+)"', read(tree, *NODE))),
-        "HTTP calls": {*calls, *re.findall(r'"(/[a-z]+)"', read(tree, "node/src/node/admin/mod.rs"))},
+        "HTTP calls": {*calls, *re.findall(r'"(/[a-z]+)"', read(tree, "node/src/admin.rs", "node/src/node/admin/mod.rs"))},
         "chart values": set(chart_values(tree)),
     }
 

@@ -90,7 +90,7 @@ def cargo_command(target: str, is_optimised: bool, builds_std: bool, with_tests:
         options += ["--config", f"build.rustflags={json.dumps([rust_flag], ensure_ascii=False)}"]
     options.append(f"--target={target}.{OLDEST_GLIBC}" if target.endswith("linux-gnu") else f"--target={target}")
     if with_tests:
-        return ["cargo", "test", *options, "--lib", "--no-run"]
+        return ["cargo", "test", *options, "--features", "planted-bugs", "--lib", "--no-run"]
     if target == WINDOWS:
         return ["cargo", "build", *options, "--bin=flotilla"]
     command = ["cargo-zigbuild", "rustc", *options, "--bin=flotilla", "--"]

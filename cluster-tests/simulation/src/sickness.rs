@@ -203,7 +203,7 @@ impl Trial {
         let rule = if (self.seed / 30).is_multiple_of(2) { Block::Drop } else { Block::Refuse };
         let firewalls: Vec<_> =
             self.machines.iter().filter_map(|it| it.firewall.get().cloned()).collect();
-        let incarnations: Vec<_> = all.clone().map(|it| self.raft(it).incarnation()).collect();
+        let incarnations: Vec<_> = all.map(|it| self.raft(it).incarnation()).collect();
         for (from, to) in directions {
             firewalls[*from].rules().insert(name(*to), rule);
         }

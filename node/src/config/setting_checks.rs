@@ -103,7 +103,8 @@ impl Config {
         engine.map_err(|e| invalid(format!("engine.{}", e.key), e.reason.to_owned()))?;
         let session = self.session.check();
         session.map_err(|e| invalid(format!("session.{}", e.key), e.reason.to_owned()))?;
-        let admin_ui = self.admin_ui.check(self.apps.contains(&App::Admin));
+        let admin_ui =
+            self.admin_ui.check(self.admin_ui.enabled || self.apps.contains(&App::Admin));
         admin_ui.map_err(|e| invalid(format!("admin_ui.{}", e.key), e.reason.to_owned()))?;
         let gateway = self.gateway.check();
         gateway.map_err(|e| invalid(format!("gateway.{}", e.key), e.reason.to_owned()))?;

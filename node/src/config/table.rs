@@ -434,6 +434,7 @@ settings! {
 fn list_apps(config: &FullConfig) -> Value {
     let mut apps = config.base.apps.clone();
     apps.sort_by_key(|app| *app == App::Push);
+    apps.dedup_by(|one, other| [*one, *other] == [App::Push; 2]);
     apps.listed()
 }
 

@@ -1,4 +1,5 @@
-//! Gives each part of a node its settings. The simulation builds its nodes with the same calls.
+//! Gives each part of a node its settings. The simulation builds raft, the adapter and the server
+//! with the same calls.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Reads certificates and keys again while a node runs, and warns of certificates that expire.
 //!
-//! `net/tls/reloaded.rs` reads a certificate again, `net/tls/identity.rs` refuses an invalid one,
-//! and `net/tls/chain_status.rs` warns.
+//! In `util/net/tls/`, `reloaded.rs` reads a certificate again, `identity.rs` refuses an invalid
+//! one, and `chain_status.rs` warns.
 
 use std::io::{self, IsTerminal as _};
 use std::sync::Arc;

@@ -14,7 +14,7 @@
 //!
 //! | Application in express.io | Flotilla |
 //! | --- | --- |
-//! | `app.http().io()` | `Node::start_with`, or `Node::embed` for an application with its own HTTP server |
+//! | `app.http().io()` | `Node::start_full`, or `Node::embed_full` for an application with its own HTTP server |
 //! | `app.io.route("ready", f)` | `app.route("ready", f)?` |
 //! | `app.io.route("customers", { create: f, … })` | `app.route("customers", Group::new().route("create", f))?` |
 //! | `app.io.broadcast(event, data)` | `app.broadcast(event, &data)` |

@@ -21,7 +21,7 @@ pub struct AdminUiConfig {
     /// The directory `ui/dist` of the npm package `@socket.io/admin-ui`. By default, the node
     /// serves the files that the build has put into the program.
     pub dir: Option<PathBuf>,
-    /// Adds the application `admin` to `apps`.
+    /// Adds the application `admin` to `apps`. Loading the settings does so, and resets this field.
     pub enabled: bool,
 }
 

@@ -122,6 +122,22 @@ fn distrusted_ca_admits_no_node() {
 }
 
 #[test]
+fn only_plain_keys_and_certificates_are_keys_for_tokens() {
+    let keys_of = |command: &str| {
+        let dir = files(&format!("{command} >found.pem"));
+        public_keys_in(&std::fs::read(dir.path().join("found.pem")).unwrap())
+    };
+    assert_eq!(keys_of("cat leaf.pem").unwrap()[0]["crv"], "P-256");
+    assert_eq!(
+        keys_of("openssl genrsa 2048 | openssl rsa -RSAPublicKey_out").unwrap()[0]["e"],
+        "AQAB"
+    );
+    for command in ["openssl dsaparam 1024", "openssl x509 -in leaf.pem -addreject serverAuth"] {
+        assert!(keys_of(command).is_err(), "{command}");
+    }
+}
+
+#[test]
 fn key_in_place_of_its_path_is_not_repeated() {
     let key = "-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n-----END PRIVATE KEY-----";
     let error = PemFile::new("listen.tls.key", key.as_ref()).private_key().unwrap_err();

@@ -7,7 +7,7 @@ use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
 use x509_parser::public_key::{PublicKey, RSAPublicKey};
 
 use super::pem_text::{Section, sections, text_of};
-use super::x509::{Certificate, curve_of};
+use super::x509::{Certificate, curve_of, values};
 
 /// One key for each public key or certificate of a file. Empty if the file is not in PEM.
 pub(crate) fn public_keys_in(file: &[u8]) -> Result<Vec<Value>, &'static str> {
@@ -58,8 +58,9 @@ fn jwk_of(der: &[u8]) -> Option<Value> {
         return jwk_of_info(&info);
     }
     let Ok(([], key)) = RSAPublicKey::from_der(der) else { return None };
-    // The parser also accepts a private key, which begins with its version.
-    (key.modulus.len() > 1).then(|| rsa_jwk(&key))
+    // The parser ignores further numbers, which a private key or the parameters of DSA have.
+    let numbers = values(der).flat_map(|sequence| values(sequence.data));
+    (numbers.count() == 2).then(|| rsa_jwk(&key))
 }
 
 fn jwk_of_info(info: &SubjectPublicKeyInfo<'_>) -> Option<Value> {

@@ -32,7 +32,8 @@ pub(super) struct Certificate<'a>(X509Certificate<'a>);
 
 impl<'a> Certificate<'a> {
     pub(super) fn parse(der: &'a [u8]) -> Option<Self> {
-        X509Certificate::from_der(der).ok().map(|(_rest, certificate)| Self(certificate))
+        let Ok(([], certificate)) = X509Certificate::from_der(der) else { return None };
+        Some(Self(certificate))
     }
 
     pub(super) fn is_version_1(&self) -> bool {
@@ -84,6 +85,9 @@ pub(super) fn curve_of(key: &SubjectPublicKeyInfo<'_>) -> Option<&'static str> {
     if key.algorithm.algorithm == OID_SIG_ED25519 {
         return Some("Ed25519");
     }
+    if key.algorithm.algorithm != OID_KEY_TYPE_EC_PUBLIC_KEY {
+        return None;
+    }
     let curve = key.algorithm.parameters.as_ref()?.as_oid().ok()?;
     let names = [(OID_EC_P256, "P-256"), (OID_NIST_EC_P384, "P-384"), (OID_NIST_EC_P521, "P-521")];
     names.into_iter().find_map(|(known, name)| (known == curve).then_some(name))
@@ -107,7 +111,7 @@ pub(super) fn is_distrusted(trust: &[u8]) -> bool {
 }
 
 /// Consecutive values in DER, up to the first one that is malformed.
-fn values(mut der: &[u8]) -> impl Iterator<Item = Any<'_>> {
+pub(super) fn values(mut der: &[u8]) -> impl Iterator<Item = Any<'_>> {
     std::iter::from_fn(move || {
         let (rest, value) = Any::from_der(der).ok()?;
         der = rest;
