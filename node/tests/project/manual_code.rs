@@ -94,11 +94,14 @@ fn each_call_and_path_in_a_sentence_stands_in_compiled_code() {
     let compiled = compiled();
     let span = Regex::new(r"`([^`\n]+)`").unwrap();
     let is_rust = Regex::new(r"^[a-z_]+\.[a-z_]+(\(|::)|^\w+::[A-Za-z]").unwrap();
+    let removed_names = Regex::new(r"(?s)# Removed Rust names\n.*?\n#").unwrap();
     let (mut seen, mut missing) = (0, Vec::new());
     for (page, text) in pages() {
         if OTHER_PAGES.iter().any(|other| page.ends_with(other)) {
             continue;
         }
+        // The changelog's table of removed names ends at the next heading.
+        let text = removed_names.replace(&text, "");
         let prose: String = text.split("```").step_by(2).collect();
         for (_, [piece]) in span.captures_iter(&prose).map(|found| found.extract()) {
             if is_rust.is_match(piece) && !FOREIGN.contains(&piece) {

@@ -11,10 +11,13 @@ use syn::{Attribute, Ident, ImplItem, Item, Meta, Visibility};
 /// Only the code that the macros of the same version generate names these modules.
 const MACRO_MODULES: [&str; 4] = ["glue", "by_type", "api_macro", "controller_macro"];
 
+/// `internals.rs` exports these whole.
+const INTERNAL_MODULES: [&str; 2] = ["codec", "v3"];
+
 const FEATURE: &str = "feature = \"planted-bugs\"";
 
 struct Check {
-    /// Each word in `api.rs` of the last release.
+    /// Each word in `api.rs` of the last release, and in `internals.rs`.
     released: BTreeSet<String>,
     /// Finds a name that belongs to the tests.
     hook_name: Regex,
@@ -39,6 +42,7 @@ impl Check {
     fn of(code: &str) -> Self {
         let node = Path::new(env!("CARGO_MANIFEST_DIR"));
         let api = fs::read_to_string(node.join("../cluster-tests/released/api.rs")).unwrap();
+        let api = api + include_str!("../../src/internals.rs");
         let word = Regex::new(r"\w+").unwrap();
         let hook_name = r"(^|_)(bugs?|planted|fuzz\w*|simulat\w*|for_tests?)($|_)|Bug|Fuzz|Simulat";
         let mut check = Self {
@@ -82,7 +86,8 @@ impl Check {
     }
 
     fn module(&mut self, inner: &syn::ItemMod, folder: PathBuf) {
-        if !is_shown(&inner.attrs) || MACRO_MODULES.iter().any(|name| inner.ident == name) {
+        let mut unshown = MACRO_MODULES.iter().chain(&INTERNAL_MODULES);
+        if !is_shown(&inner.attrs) || unshown.any(|name| inner.ident == name) {
             return;
         }
         if let Some((_, items)) = &inner.content {
@@ -115,6 +120,14 @@ fn new_public_enums_can_grow_and_new_test_hooks_are_behind_their_feature() {
     assert!(seen > 300, "only {seen} items were looked at");
     assert!(closed_enums.is_empty(), "need #[non_exhaustive] or pub(crate): {closed_enums:?}");
     assert!(hooks.is_empty(), "need #[cfg(feature = \"planted-bugs\")] or pub(crate): {hooks:?}");
+}
+
+#[test]
+fn only_the_modules_for_the_macros_are_hidden() {
+    let hidden = Regex::new(r"#\[doc\(hidden\)\]\s*(pub [^;{(]*)").unwrap();
+    let code: String = super::architecture::sources("").into_iter().map(|(_, text)| text).collect();
+    let found: BTreeSet<_> = hidden.captures_iter(&code).map(|it| it[1].to_owned()).collect();
+    assert_eq!(Vec::from_iter(found), ["pub mod api_macro", "pub mod controller_macro"]);
 }
 
 #[test]

@@ -183,7 +183,7 @@ mod tests {
     }
 
     fn program() -> Command {
-        let name = "telemetry::standard_error::tests::program_whose_handler_panics";
+        let name = "node::telemetry::standard_error::tests::program_whose_handler_panics";
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", name, "--ignored", "--nocapture"]);
         command.stdout(Stdio::null()).stderr(Stdio::piped());
