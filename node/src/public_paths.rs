@@ -2,8 +2,8 @@
 
 /// The names that most applications need: `use flotilla::prelude::*;`
 ///
-/// [`Args`] is the arguments of an event here. For the flags of a program, import
-/// [`config::Args`](crate::config::Args) by name.
+/// [`Args`](crate::server::Args) is the arguments of an event here. For the flags of a program,
+/// import [`config::Args`](crate::config::Args) by name.
 pub mod prelude {
     pub use crate::config::{Config, DeliveryMode, FullConfig, RecoveryConfig};
     pub use crate::node::Node;

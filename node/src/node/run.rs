@@ -136,7 +136,7 @@ impl Node {
         self.run_with_signals(signals, nothing, drain_ended).await
     }
 
-    /// Like [`run`](Self::run), for a node [inside an application](Self::embed) with its own HTTP
+    /// Like [`run`](Self::run), for a node [inside an application](Self::embed_full) with its own HTTP
     /// server, which `serve` starts. The server continues while the node drains, because polling
     /// clients come through it. It must end when [`Drained`] resolves, and has until three
     /// quarters of `drain_timeout` for that. If the server ends earlier, the node drains.

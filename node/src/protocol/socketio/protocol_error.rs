@@ -46,7 +46,7 @@ pub enum ProtocolError {
     #[error("too many namespaces")]
     TooManyNamespaces,
     /// The events that wait for the answer to a CONNECT, or for the commit of the socket, exceed
-    /// one of three [`Limits`](super::Limits): `max_early_packets` or `max_early_bytes` before the
+    /// one of three `Limits`: `max_early_packets` or `max_early_bytes` before the
     /// answer, and `max_welcomed_bytes` after it.
     #[error("too many events or bytes before the namespace accepted the client")]
     TooManyEarlyEvents,
