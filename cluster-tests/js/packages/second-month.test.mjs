@@ -72,6 +72,8 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
     assert.equal(await onEach("grep -cx FLOTILLA_COMPATIBILITY=0.1.9 /etc/flotilla/compatibility.env"), "1\n1\n1\n");
 
   await installRelease(shell, program);
+  // A program that was built from the Git history has a suffix.
+  const released = (await paste(`${program} --version`)).trim().split(" ")[1];
   // Clients trust all certificates from their start on, and try the machine that will die first.
   await paste(`certify() {
       mkdir $1
@@ -92,7 +94,7 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
         await runFailing(shell, "bash older/deploy --keep-app"),
         /0\.1\.8 is not supported.*upgrade steps of 0\.2\.0.*Nothing was replaced/s,
       );
-      assert.equal(await onEach("flotilla --version"), `flotilla ${NEWEST_RELEASE}+released\n`.repeat(3));
+      assert.equal(await onEach("flotilla --version"), `flotilla ${released}\n`.repeat(3));
       await runLoop(shell, "cp flotilla/settings.toml older/; bash older/deploy 10.0.0.1 --keep-app", ready(1));
       assert.equal(await paste("ssh root@10.0.0.1 flotilla --version"), await paste("flotilla --version"));
       await assertWorkersHaveCompatibility();
@@ -111,7 +113,7 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
     );
     assert.equal(await onEach("grep -c 'on-marked-down' /etc/haproxy/haproxy.cfg"), "1\n1\n1\n");
     await runLoop(shell, DOWNGRADE);
-    assert.deepEqual(await members("version"), Array(3).fill(`${NEWEST_RELEASE}+released`));
+    assert.deepEqual(await members("version"), Array(3).fill(released));
     await assertWorkersHaveCompatibility();
     for (const [edit, message] of [
       ["d", /would behave like 0\.1\.4.*Nothing was replaced/],
