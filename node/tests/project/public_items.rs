@@ -138,10 +138,10 @@ fn check_finds_closed_enums_and_test_hooks() {
         #[non_exhaustive] pub enum Growing { One }
         pub(crate) enum Private { One }
         #[doc(hidden)] pub mod inner { pub enum Internal { One } }
-        pub fn parse_for_fuzzer() {}
+        pub fn read_for_fuzzer() {}
         impl Node { pub fn with_bug(self) {} pub fn debug(self) {} }
         #[cfg(feature = "planted-bugs")] pub fn plant_bug() {}"#,
     );
     assert_eq!(check.closed_enums, ["NewEnum"]);
-    assert_eq!(check.hooks, ["parse_for_fuzzer", "with_bug"]);
+    assert_eq!(check.hooks, ["read_for_fuzzer", "with_bug"]);
 }
