@@ -56,7 +56,10 @@ def names(tree: Path, program: Path) -> dict[str, set[str]]:
         "commands and flags": set(commands_and_flags(program)),
         "variables": set(re.findall(r"\bFLOTILLA_[A-Z]+(?:_[A-Z]+)*\b", read(tree, *NODE, *WORKERS))),
         "metrics": set(re.findall(r'"((?:flotilla|process)_\w+)"', read(tree, *NODE))),
-        "HTTP calls": {*calls, *re.findall(r'"(/[a-z]+)"', read(tree, "node/src/admin.rs", "node/src/node/admin/mod.rs"))},
+        "HTTP calls": {
+            *calls,
+            *re.findall(r'"(/[a-z]+)"', read(tree, "node/src/admin.rs", "node/src/node/admin/mod.rs")),
+        },
         "chart values": set(chart_values(tree)),
     }
 
