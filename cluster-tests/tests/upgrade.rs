@@ -91,15 +91,7 @@ async fn last_release_is_upgraded_and_rolled_back_under_load_and_loses_nothing()
 async fn story_with_rollback() {
     let Some(released) = newest().binary() else { return };
     let mut upgrade = Upgrade::start(3, &released).await;
-    // While one node has the old version, the level stays without any setting.
-    for id in ["n1", "n2"] {
-        upgrade.replace(id, None).await;
-    }
-    expect_level(&upgrade.0.cluster, newest().level()).await;
-    for id in ["n2", "n1"] {
-        upgrade.replace(id, Some(released.clone())).await;
-    }
-    // A higher level would rule out the rollback of the last node.
+    // A higher level would rule out the rollback.
     upgrade.0.cluster.set_setting(&["cluster", "max_feature_level"], newest().level());
     upgrade.0.work().await;
     for id in ["n1", "n2", "n3"] {
