@@ -103,7 +103,7 @@ def npm_packages(directory: Path, build: Build) -> list[Path]:
     names = sorted({name, *(f"{NPM_NAME}-{platform}" for platform in os.environ.get("NPM_PLATFORMS", "").split())})
     launcher: dict[str, object] = {
         "bin": {"flotilla": "flotilla.js"},
-        "engines": {"node": ">=20"},
+        "engines": {"node": ">=26"},
         **dependencies(names, build.version),
     }
     launcher_files = {
