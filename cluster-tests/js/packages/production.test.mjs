@@ -255,7 +255,7 @@ describe(
       await t.test(
         "with --shared-state, the sockets of Feathers see all REST writes, also after a restart and a kill -9",
         async () => {
-          await npmInstall(shell, "@feathersjs/feathers@5.0.50 @feathersjs/socketio@5.0.50 express@5");
+          await npmInstall(shell, "@feathersjs/feathers@6.0.0 @feathersjs/socketio@5.0.57 express@5");
           write("app.js", 'import("./app.mjs");');
           await paste(
             `cp ${path("../../../workers/test/apps/feathers/app.mjs")} flotilla/app/; echo HOST=:: >> flotilla/app.env`,

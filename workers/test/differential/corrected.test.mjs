@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { path } from "../lib/cluster.mjs";
 import { hasSources, releasedProgram } from "../lib/releases.mjs";
 import { CORRECTED } from "./corrected.mjs";
@@ -28,7 +28,8 @@ test("without its correction, drawn programs find the disconnect at a shutdown",
   const setup = setupOf(SEED, ["language=node", "system=moved", "routing=nearest", "recovery=off"]);
   const trial = new Trial(setup, correction.release);
   t.after(() => trial.stop());
-  for (const program of fc.sample(programsWithChecks(setup), { seed: SEED, numRuns: 60, unbiased: true })) {
+  const options = { seed: SEED, numRuns: 60, plugins: [fc.unbiased()] };
+  for (const program of await fc.sample(programsWithChecks(setup), options)) {
     const failure = await trial.run(program);
     if (failure) return assert.match(failure.report, /Before its exit.*disconnectSockets\(false\)\n\S.*:\n/);
   }

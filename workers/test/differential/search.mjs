@@ -1,6 +1,6 @@
 // Looks for a program that fails, and shrinks it.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { programsWithChecks } from "./draw/checks.mjs";
 import { programs } from "./draw/programs.mjs";
 import { Trial } from "./trial.mjs";
@@ -39,10 +39,12 @@ export async function search(setup, seed, count, release, isEnough = () => true)
 
   try {
     await trial.start();
-    const property = fc.asyncProperty((release ? programsWithChecks : programs)(setup), passes);
+    const property = fc.property((release ? programsWithChecks : programs)(setup), passes);
     const numRuns = isEnough({}) ? count : 10 * count;
-    const { failed, errorInstance } = await fc.check(property, { seed, numRuns, unbiased: true });
-    if (failed && !smallest) throw errorInstance;
+    await fc.assert(property, { seed, numRuns, plugins: [fc.unbiased()] }).catch((error) => {
+      // The result reports a program that has failed.
+      if (!smallest) throw error;
+    });
   } finally {
     await trial.stop();
   }

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { printedWarnings } from "../lib/printed-warnings.mjs";
 
 const require = createRequire(import.meta.url);
@@ -46,16 +46,16 @@ const data = fc.dictionary(fc.constantFrom("x", "y", "z"), value, { noNullProtot
 const asJson = (object) =>
   JSON.parse(JSON.stringify(object, (_, item) => (typeof item === "bigint" ? `${item}` : item)));
 
-test("typed values return at any depth, and other readers see JSON", () => {
+test("typed values return at any depth, and other readers see JSON", async () => {
   const property = (drawn) => {
     const { restored, fetched } = roundTrip(drawn, rulesOf(100_000));
     assert.deepEqual(restored, drawn);
     assert.deepEqual(fetched, asJson(drawn));
   };
-  fc.assert(fc.property(data, property), { numRuns: 300 });
+  await fc.assert(fc.property(data, property), { numRuns: 300 });
 });
 
-test("data whose JSON fits is saved, and each key returns whole or is missing", (t) => {
+test("data whose JSON fits is saved, and each key returns whole or is missing", async (t) => {
   printedWarnings(t);
   const property = (drawn, spare) => {
     const limit = Buffer.byteLength(JSON.stringify(asJson(drawn))) + spare;
@@ -64,7 +64,7 @@ test("data whose JSON fits is saved, and each key returns whole or is missing", 
     const plain = asJson(drawn);
     assert.deepEqual(roundTrip(plain, rulesOf(limit)).restored, plain);
   };
-  fc.assert(fc.property(data, fc.nat(200), property), { numRuns: 300 });
+  await fc.assert(fc.property(data, fc.nat(200), property), { numRuns: 300 });
 });
 
 test("a change inside a Set is saved, although its JSON stays", () => {

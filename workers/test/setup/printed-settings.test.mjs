@@ -6,7 +6,7 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import cors from "cors";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { differingSettings } from "../lib/differing-settings.mjs";
 import { Cluster, FLOTILLA } from "../lib/cluster.mjs";
 
@@ -89,7 +89,7 @@ const options = some({
 
 const print = (given) => differingSettings(given, ["/", "/a.b", "/a,b"], { "gateway.worker_timeout": 20_000 });
 
-test(`a node accepts the printed settings, SEED=${SEED}`, (t) => {
+test(`a node accepts the printed settings, SEED=${SEED}`, async (t) => {
   const cluster = new Cluster();
   t.after(() => cluster.stop());
   const file = join(cluster.directory, "printed.toml");
@@ -98,7 +98,7 @@ test(`a node accepts the printed settings, SEED=${SEED}`, (t) => {
     const { status, stderr } = spawnSync(FLOTILLA, ["--config", file, "--check-config"]);
     assert.equal(status, 0, `${stderr}\n${print(given)}`);
   });
-  fc.assert(isAccepted, {
+  await fc.assert(isAccepted, {
     seed: SEED,
     numRuns: process.env.LONG ? 600 : 40,
     examples: [[{ cors: { origin: PATTERNS } }]],
@@ -128,7 +128,7 @@ test("a printed table resets the keys in which only the node differs from the de
   assert.match(printed, /^cors = \{ credentials = false, origin = .*a\.test/m);
 });
 
-test(`the printed settings allow no origin and no credentials that the option refuses, SEED=${SEED}`, () => {
+test(`the printed settings allow no origin and no credentials that the option refuses, SEED=${SEED}`, async () => {
   const allowsNoMore = fc.property(corsOptions, oneOf(...PAGES), (given, page) => {
     const headers = {};
     const response = { getHeader() {}, setHeader: (name, value) => (headers[name] = value) };
@@ -143,5 +143,5 @@ test(`the printed settings allow no origin and no credentials that the option re
     if (printed.some(matches)) assert.ok(["*", page].includes(headers["Access-Control-Allow-Origin"]), line);
     if (line.includes("credentials = true")) assert.ok(headers["Access-Control-Allow-Credentials"], line);
   });
-  fc.assert(allowsNoMore, { seed: SEED, numRuns: 1000 });
+  await fc.assert(allowsNoMore, { seed: SEED, numRuns: 1000 });
 });

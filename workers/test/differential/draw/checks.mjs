@@ -1,7 +1,7 @@
 // Adds checks to drawn programs: middleware, or Python's `connect`, that emits and is slow. Official servers with Redis
 // have no recovery, so only a release can say what is right for these.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { PLACES } from "../setups.mjs";
 import { NODE_CALLS } from "./node-calls.mjs";
 import { programs } from "./programs.mjs";

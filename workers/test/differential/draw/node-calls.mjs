@@ -1,7 +1,7 @@
 // Draws calls of Socket.IO for Node.js. `{ on: "io", chain: [["to", "a"], ["local"]], method: "emit", args }` is
 // `io.to("a").local.emit(...args)`, where `io` is the step's namespace.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   EVENT,
   IGNORED_EVENT,

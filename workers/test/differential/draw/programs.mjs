@@ -1,6 +1,6 @@
 // Draws programs. A step names sockets by picks, which plan.mjs resolves, so any part of a program is a program.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { PLACES, hasHandovers } from "../setups.mjs";
 import { NODE_CALLS } from "./node-calls.mjs";
 import { PYTHON_CALLS } from "./python-calls.mjs";

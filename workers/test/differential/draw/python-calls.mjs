@@ -1,7 +1,7 @@
 // Draws calls of python-socketio. `{ on: "sio", method: "emit", args, options }` is `await sio.emit(*args, **options)`,
 // in the step's namespace.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   EVENT,
   IGNORED_EVENT,

@@ -1,6 +1,6 @@
 // Draws the last steps of a program: volatile emits, calls of a job, and clients at the application's port.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { PLACES } from "../setups.mjs";
 import { NODE_CALLS } from "./node-calls.mjs";
 import { pick, weighted } from "./values.mjs";

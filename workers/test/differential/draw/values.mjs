@@ -1,6 +1,6 @@
 // The rooms and arguments of drawn calls. There are few rooms, so that calls meet.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 
 /** Draws one of `[weight, arbitrary]`. A failure shrinks towards the first. */
 export const weighted = (...choices) =>
