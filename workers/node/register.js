@@ -50,7 +50,7 @@ function replaceOwnCopy(flotilla) {
   const copy = require.cache?.[ownCopy];
   if (!copy) throw new Error(IN_BUNDLE);
   const original = copy.exports;
-  // For `import`, Node.js may have kept the first `exports`.
+  // A file that has loaded Socket.IO before this one keeps the first `exports`.
   original.Server = flotilla.Server;
   // The hooks of OpenTelemetry and Sentry keep the exports in the module, under a symbol.
   for (const key of ["exports", ...Object.getOwnPropertySymbols(copy)])

@@ -4,6 +4,7 @@
 
 const { createRequire } = require("node:module");
 const { fileURLToPath } = require("node:url");
+const { getCallSites } = require("node:util");
 const { CONNECT_EVENT } = require("./dropped-events");
 const { handleOf } = require("./socket");
 const { warnOnce } = require("./warnings");
@@ -22,19 +23,8 @@ const hooked = new WeakSet();
 
 /** `require.cache` lacks ES modules, of which NestJS consists from version 12 on. */
 function callingFiles() {
-  const { prepareStackTrace, stackTraceLimit } = Error;
-  try {
-    Error.stackTraceLimit = 50;
-    Error.prepareStackTrace = (_error, sites) => sites.map((site) => site.getFileName()).join("\n");
-    return String(new Error().stack)
-      .split("\n")
-      .map((name) => (name.startsWith("file:") ? fileURLToPath(name) : name));
-  } catch {
-    return []; // `Error` can be frozen.
-  } finally {
-    Reflect.set(Error, "prepareStackTrace", prepareStackTrace);
-    Reflect.set(Error, "stackTraceLimit", stackTraceLimit);
-  }
+  const names = getCallSites(50, { sourceMap: false }).map((site) => site.scriptName);
+  return names.map((name) => (name.startsWith("file:") ? fileURLToPath(name) : name));
 }
 
 /**
@@ -186,10 +176,7 @@ function watchNestHandlers() {
         hookErrors(load("./context/ws-proxy.js").WsProxy.prototype, BaseWsExceptionFilter.prototype);
       }
     } catch (error) {
-      warnOnce(
-        "NestJS",
-        `A handover cannot wait for the handlers of NestJS. Use Node.js 20.19, 22.12 or later. ${error}`,
-      );
+      warnOnce("NestJS", `A handover cannot wait for the handlers of NestJS. ${error}`);
     }
   }
 }

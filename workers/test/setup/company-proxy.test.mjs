@@ -34,7 +34,6 @@ test("the global agent of Node.js gets no client", async (t) => {
   assert.equal(proxy.connections, 0);
 });
 
-// Node.js reads these variables from version 24 on.
 for (const kind of ["node", "fastapi"]) {
   test(`${kind}: the proxy of the environment gets neither the link nor a client`, async (t) => {
     const [cluster, proxy] = [await startCluster(t, 1), await startProxy(t)];

@@ -10,7 +10,7 @@ const { NestFactory } = require("@nestjs/core");
 const { SubscribeMessage, WebSocketGateway } = require("@nestjs/websockets");
 const { fromEvent, map, take } = require("rxjs");
 
-// The ES modules of NestJS 12 are not listed either.
+// If an application imports NestJS, `require.cache` does not list its ES modules.
 for (const file of Object.keys(require.cache)) Object.defineProperty(require.cache, file, { enumerable: false });
 
 class Streams {
