@@ -35,7 +35,7 @@ TESTS = [
     "cluster-tests/deploy/*",
 ]
 # For a source file that no tsconfig.json includes.
-TSC_OPTIONS = ["--noEmit", "--strict", "--allowJs", "--checkJs", "--module", "node16", "--types", "node"]
+TSC_OPTIONS = ["--noEmit", "--strict", "--allowJs", "--checkJs", "--module", "nodenext", "--types", "node"]
 
 
 def suffix_of(name: str) -> str:
@@ -110,7 +110,8 @@ class Linter:
                 print(*(line for line in lines if not os.path.isabs(line)), sep="\n", flush=True)
                 self.failed.append("tsc")
         sources = [name for name in self.select("tsc", *JAVASCRIPT, *TYPESCRIPT) if not is_test(name)]
-        self.run([NPM_TOOLS / "tsc", *TSC_OPTIONS], [name for name in sources if name not in included])
+        others = [name for name in sources if name not in included]
+        self.run([NPM_TOOLS / "tsc", "--ignoreConfig", *TSC_OPTIONS], others)
 
     def check_python_types(self) -> None:
         # Scripts of different programs can have the same name, and mypy refuses those in one run.

@@ -19,7 +19,9 @@ export async function play(scenario, world) {
       try {
         await perform(stage, step);
       } catch (error) {
-        throw new Error(`step ${index + 1}, ${JSON.stringify(step).slice(0, 200)}: ${error.message}`);
+        throw new Error(`step ${index + 1}, ${JSON.stringify(step).slice(0, 200)}: ${error.message}`, {
+          cause: error,
+        });
       }
     }
   } finally {

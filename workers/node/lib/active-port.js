@@ -78,4 +78,5 @@ class ActivePort {
   }
 }
 
-module.exports = { ActivePort, TlsError };
+exports.ActivePort = ActivePort;
+exports.TlsError = TlsError;

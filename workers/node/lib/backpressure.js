@@ -133,4 +133,4 @@ class Backpressure {
   }
 }
 
-module.exports = { Backpressure };
+exports.Backpressure = Backpressure;

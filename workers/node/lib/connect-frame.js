@@ -45,4 +45,4 @@ class Connect {
   }
 }
 
-module.exports = { Connect };
+exports.Connect = Connect;

@@ -52,4 +52,4 @@ class CutHandlers {
   }
 }
 
-module.exports = { CutHandlers };
+exports.CutHandlers = CutHandlers;

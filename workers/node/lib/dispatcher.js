@@ -753,4 +753,4 @@ class Dispatcher {
   }
 }
 
-module.exports = { Dispatcher };
+exports.Dispatcher = Dispatcher;

@@ -202,4 +202,5 @@ class Emitter extends BroadcastOperator {
   }
 }
 
-module.exports = { Emitter, checkRedisOptions };
+exports.Emitter = Emitter;
+exports.checkRedisOptions = checkRedisOptions;

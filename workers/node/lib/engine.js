@@ -468,6 +468,7 @@ class Connection extends EventEmitter {
     for (const handle of this.handles) guard(() => end(handle, cause, { reason }));
     for (const listener of this.rawListeners("close")) {
       guard(() => {
+        /** @type {unknown} */
         const result = listener.call(this, reason);
         if (!(result instanceof Promise)) return;
         // A handover waits for it. `finally` leaves a rejection unhandled, as it is without this package.
@@ -478,4 +479,8 @@ class Connection extends EventEmitter {
   }
 }
 
-module.exports = { Connection, Engine, PacketType, handlesByAuth, identityParser };
+exports.Connection = Connection;
+exports.Engine = Engine;
+exports.PacketType = PacketType;
+exports.handlesByAuth = handlesByAuth;
+exports.identityParser = identityParser;

@@ -189,4 +189,4 @@ class Fetches {
   }
 }
 
-module.exports = { Fetches };
+exports.Fetches = Fetches;

@@ -472,4 +472,7 @@ class SocketHandle {
   }
 }
 
-module.exports = { SocketHandle, flagBits, kindOfEmit, wholeMilliseconds };
+exports.SocketHandle = SocketHandle;
+exports.flagBits = flagBits;
+exports.kindOfEmit = kindOfEmit;
+exports.wholeMilliseconds = wholeMilliseconds;

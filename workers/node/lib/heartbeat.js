@@ -88,4 +88,4 @@ class Heartbeat {
   }
 }
 
-module.exports = { Heartbeat };
+exports.Heartbeat = Heartbeat;

@@ -81,4 +81,4 @@ class HeldFrames {
   }
 }
 
-module.exports = { HeldFrames };
+exports.HeldFrames = HeldFrames;

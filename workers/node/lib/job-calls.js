@@ -161,4 +161,4 @@ class JobCalls {
   }
 }
 
-module.exports = { JobCalls };
+exports.JobCalls = JobCalls;

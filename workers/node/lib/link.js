@@ -475,4 +475,5 @@ class Link {
   }
 }
 
-module.exports = { Link, frameBytes };
+exports.Link = Link;
+exports.frameBytes = frameBytes;

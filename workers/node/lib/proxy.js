@@ -6,6 +6,7 @@ const https = require("node:https");
 const cors = require("cors");
 const { clearInterval, setInterval, setTimeout } = require("./timers");
 
+/** @import { Server as Listener } from "node:net" */
 /** @import { Duplex } from "node:stream" */
 /** @import { AttachOptions, ServerOptions } from "engine.io" */
 
@@ -64,7 +65,7 @@ const queryOf = ({ url = "" }) => url.replace(/^[^?]*/, "");
 
 /**
  * Never empty, because a node would then take the last address that the client has written.
- * @param {import("node:net").Socket & { server?: http.Server }} socket
+ * @param {import("node:net").Socket} socket
  */
 function peerAddress({ remoteAddress, server }) {
   const isUnixSocket = typeof server?.address() === "string";
@@ -185,9 +186,9 @@ function endKeepAlive(client) {
 class ClientProxy {
   /** @type {Set<Duplex | http.ServerResponse>} */
   #open = new Set();
-  /** @type {Map<Duplex | http.ServerResponse, http.Server>} the streams of `#open` that only their client would end */
+  /** @type {Map<Duplex | http.ServerResponse, Listener>} the streams of `#open` that only their client would end */
   #lasting = new Map();
-  /** @type {WeakSet<http.Server>} The server in a child of @socket.io/sticky has connections, but never listens. */
+  /** @type {WeakSet<Listener>} The server in a child of @socket.io/sticky has connections, but never listens. */
   #listeners = new WeakSet();
   /** @type {NodeJS.Timeout | undefined} */
   #closeChecks;
@@ -323,7 +324,7 @@ class ClientProxy {
    * @param {Duplex | http.ServerResponse} client
    */
   #trackLasting({ socket }, client) {
-    const { server } = /** @type {{ server?: http.Server }} */ (socket);
+    const { server } = socket;
     if (server?.listening) this.#listeners.add(server);
     if (server && this.#listeners.has(server)) this.#lasting.set(client, server);
     if (this.#worker.isStopped) this.endClientsOfClosedServers();
@@ -427,4 +428,4 @@ class ClientProxy {
   }
 }
 
-module.exports = { ClientProxy };
+exports.ClientProxy = ClientProxy;

@@ -205,4 +205,4 @@ class PushClient {
   }
 }
 
-module.exports = { PushClient };
+exports.PushClient = PushClient;

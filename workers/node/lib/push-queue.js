@@ -203,4 +203,4 @@ class PushQueue {
   }
 }
 
-module.exports = { PushQueue };
+exports.PushQueue = PushQueue;

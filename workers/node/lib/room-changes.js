@@ -56,4 +56,4 @@ class RoomChanges {
   }
 }
 
-module.exports = { RoomChanges };
+exports.RoomChanges = RoomChanges;

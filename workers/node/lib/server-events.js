@@ -99,4 +99,6 @@ class ServerEvents {
   }
 }
 
-module.exports = { PAST_ADAPTER_EVENT, PROBE_EVENT, ServerEvents };
+exports.PAST_ADAPTER_EVENT = PAST_ADAPTER_EVENT;
+exports.PROBE_EVENT = PROBE_EVENT;
+exports.ServerEvents = ServerEvents;

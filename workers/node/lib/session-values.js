@@ -8,7 +8,10 @@ const { inspect } = require("node:util");
 
 const MAX_FILTER_KEYS = 16;
 
-/** @type {(value: unknown) => value is Values} */
+/**
+ * @param {unknown} value
+ * @returns {value is Values}
+ */
 const isObject = (value) => Object.prototype.toString.call(value) === "[object Object]";
 
 /**

@@ -132,4 +132,4 @@ class SettingsCheck {
   #unwritten = (settings, options) => this.#differences(settings, options).filter(({ key }) => !this.#written.has(key));
 }
 
-module.exports = { SettingsCheck };
+exports.SettingsCheck = SettingsCheck;

@@ -123,4 +123,5 @@ class CacheLookup {
   }
 }
 
-module.exports = { CacheLookup, SharedCollections };
+exports.CacheLookup = CacheLookup;
+exports.SharedCollections = SharedCollections;

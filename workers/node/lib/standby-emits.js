@@ -57,4 +57,4 @@ class StandbyEmits {
   }
 }
 
-module.exports = { StandbyEmits };
+exports.StandbyEmits = StandbyEmits;

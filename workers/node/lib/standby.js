@@ -306,4 +306,5 @@ class Standby {
   }
 }
 
-module.exports = { ACTIVE_EVENT, Standby };
+exports.ACTIVE_EVENT = ACTIVE_EVENT;
+exports.Standby = Standby;

@@ -77,4 +77,6 @@ class Takeover {
   }
 }
 
-module.exports = { OLD_DATA, Takeover, exitAtOnce };
+exports.OLD_DATA = OLD_DATA;
+exports.Takeover = Takeover;
+exports.exitAtOnce = exitAtOnce;

@@ -92,4 +92,4 @@ class Transport extends EventEmitter {
   }
 }
 
-module.exports = { Transport };
+exports.Transport = Transport;

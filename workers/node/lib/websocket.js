@@ -212,4 +212,5 @@ class WebSocketClient {
   }
 }
 
-module.exports = { NO_LISTENER, WebSocketClient };
+exports.NO_LISTENER = NO_LISTENER;
+exports.WebSocketClient = WebSocketClient;

@@ -541,4 +541,4 @@ class Worker {
   }
 }
 
-module.exports = { Worker };
+exports.Worker = Worker;
