@@ -104,6 +104,26 @@ async fn story_with_rollback() {
 }
 
 #[tokio::test]
+async fn rollback_before_the_last_node_needs_no_setting() {
+    LocalSet::new().run_until(story_with_early_rollback()).await;
+}
+
+async fn story_with_early_rollback() {
+    let Some(released) = newest().binary() else { return };
+    let mut upgrade = Upgrade::start(3, &released).await;
+    upgrade.0.work().await;
+    for id in ["n1", "n2"] {
+        upgrade.replace(id, None).await;
+    }
+    // The old node restarts too, so that its clients move to the nodes that are rolled back.
+    for id in ["n3", "n1", "n2"] {
+        expect_level(&upgrade.0.cluster, newest().level()).await;
+        upgrade.replace(id, Some(released.clone())).await;
+    }
+    upgrade.0.assert_nothing_lost().await;
+}
+
+#[tokio::test]
 async fn last_release_is_upgraded_with_parcels_in_use_and_loses_nothing() {
     LocalSet::new().run_until(story_with_parcels()).await;
 }
