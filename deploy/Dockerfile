@@ -2,12 +2,12 @@
 #   docker build --file deploy/Dockerfile --tag flotilla .
 # docs/kubernetes.md says how to run the image, and how to put your own application into it.
 
-FROM node:24-trixie-slim AS client
+FROM node:26-trixie-slim AS client
 WORKDIR /client
 COPY node/web/package.json node/web/package-lock.json node/web/.npmrc ./
 RUN npm ci
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /flotilla
 COPY --from=client /client/node_modules/socket.io-client/dist /client
 COPY --from=client /client/node_modules/@socket.io/admin-ui/ui/dist /admin-ui

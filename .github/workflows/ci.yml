@@ -30,7 +30,7 @@ jobs:
   releases:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     outputs:
       key: ${{ steps.key.outputs.key }}
     steps:
@@ -54,8 +54,8 @@ jobs:
       matrix:
         # The runner divides parts.toml, so a new part needs no change here.
         shard: [1/4, 2/4, 3/4, 4/4]
-        # The Rust of the lints. At night, also the oldest one, and the newest one with the newest Node.js and Python.
-        rust: ${{ fromJSON((github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && '["1.95", "1.90", "1"]' || '["1.95"]') }}
+        # The Rust of the lints. At night, also the newest one with the newest Node.js and Python.
+        rust: ${{ fromJSON((github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && '["1.100", "1"]' || '["1.100"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     # The tests install packages of Debian, and create network namespaces.
@@ -69,7 +69,7 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/tools
         with:
-          packages: ${{ matrix.rust == '1' && 'nodejs python' || 'nodejs=20 python=3.11' }}
+          packages: ${{ matrix.rust == '1' && 'nodejs python' || 'nodejs=26 python=3.11' }}
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.shard }}
@@ -99,7 +99,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged
     steps:
       - uses: actions/checkout@v5
@@ -123,8 +123,8 @@ jobs:
       matrix:
         include:
           # The program needs the glibc of its build, and that of Debian 12 is older than the runner's.
-          - { platform: linux-x64, runner: ubuntu-24.04, image: "rust:1.95-bookworm" }
-          - { platform: linux-arm64, runner: ubuntu-24.04-arm, image: "rust:1.95-bookworm" }
+          - { platform: linux-x64, runner: ubuntu-24.04, image: "rust:1.100-bookworm" }
+          - { platform: linux-arm64, runner: ubuntu-24.04-arm, image: "rust:1.100-bookworm" }
           - { platform: darwin-x64, runner: macos-15-intel, image: "" }
           - { platform: darwin-arm64, runner: macos-15, image: "" }
     runs-on: ${{ matrix.runner }}
@@ -185,7 +185,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged --shm-size 1g
     steps:
       - uses: actions/checkout@v5

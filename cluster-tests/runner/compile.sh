@@ -17,7 +17,7 @@ case " $* " in
 esac
 
 # Each version of Rust has other lints. They are errors with the version that CI uses, and warnings with all others.
-LINTED_RUST=1.95
+LINTED_RUST=1.100
 case "$("$1" --version)" in
 "rustc $LINTED_RUST."*) exec clippy-driver "$@" -D warnings ;;
 *) exec clippy-driver "$@" --cap-lints warn ;;

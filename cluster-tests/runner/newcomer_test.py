@@ -94,7 +94,7 @@ class Tools(Machine):
         packages = "g++ haproxy lintian php-cli php-sqlite3 redis-server shellcheck"
         command = f"sudo apt-get update && sudo apt-get install --no-install-recommends {packages}"
         self.assertEqual(self.install_commands(), {f"{command} && rustup component add clippy"})
-        self.assertIn("install Node.js 20", self.output)
+        self.assertIn("install Node.js 26", self.output)
         self.assertNotIn("ran ", self.output)
 
     def test_suite_asks_only_for_its_own_tools(self) -> None:

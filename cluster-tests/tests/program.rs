@@ -229,7 +229,7 @@ fn each_form_of_program_runs_as_a_cluster_for_development() {
         let variable = printed.into_iter().find(|line| line.starts_with("export ")).unwrap();
         assert_eq!(variable.starts_with("export FLOTILLA_URL="), has_workers, "{form}");
         assert!(program.gives_token_for("any"), "{form}");
-        let admin = program.address("admin").to_string();
+        let admin = program.address("admin");
         let status = ["status", "--json", "--admin", &admin];
         let status = output_of(&mut program.command(&[&status[..], &files].concat()));
         let status: Value = serde_json::from_slice(&status.stdout).unwrap();

@@ -29,7 +29,7 @@ fn main() {
     let rooms = sockets / 10;
     let mut bench = Bench::new(State::default());
     let ids: Vec<SocketId> = (0..sockets).map(|_| SocketId::random()).collect();
-    let room = |n: usize| Rooms::from_elem(ByteString::from(format!("room-{n}")), 1);
+    let room = |n: usize| Rooms::from([ByteString::from(format!("room-{n}"))]);
 
     let before = resident_bytes();
     bench.run("socket up", ids.iter().map(|id| up(*id)));

@@ -1,7 +1,7 @@
 # The chat as the image of a worker. From the root of the checkout:
 #   docker build --file workers/example/Dockerfile --tag chat .
 
-FROM node:24-trixie-slim
+FROM node:26-trixie-slim
 WORKDIR /chat
 COPY workers/node /package
 RUN npm install --prefix . --install-links --no-audit --no-fund /package socket.io@4.8

@@ -3,7 +3,7 @@ description: Adds what the Makefile expects to a container of the image `rust`. 
 inputs:
   packages:
     description: Node.js and Python, as packages of conda-forge
-    default: nodejs=20 python=3.11
+    default: nodejs=26 python=3.11
 runs:
   using: composite
   steps:

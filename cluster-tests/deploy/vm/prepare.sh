@@ -79,7 +79,7 @@ layers() {
     # Without sources, the Dockerfile's `apt-get install ca-certificates` needs no network.
     rm -rf debian/etc/apt/sources.list* debian/dev/* debian/usr/lib/*/{gconv,perl-base}
 
-    conda env nodejs=22 nginx
+    conda env nodejs=26 nginx
     add_program env/bin/node node
     # The guest has no registry of packages. So the layer has the dependencies, and its npm only adds the worker's package.
     npm install --silent --no-audit --no-fund --prefix node/chat socket.io@4.8

@@ -36,6 +36,16 @@ test("install warns only if the machine's Node.js is outside the range of engine
   assert.equal(check(t, ownRuntime), "");
 });
 
+test("install refuses a missing or old Node.js, and names the fix", () => {
+  const script = `eval "$(sed -n '/^check_nodejs()/,/^}/p' "$0/install")"; release=any
+    fail() { echo "$1" >&2; exit 1; }; node() { [[ -n $VERSION ]] && echo "$VERSION"; }; check_nodejs`;
+  const run = (VERSION) =>
+    spawnSync("bash", ["-euc", script, TEMPLATES], { encoding: "utf8", env: { PATH: process.env.PATH, VERSION } });
+  for (const version of ["v26.0.0", "v100.1.0"]) assert.equal(run(version).status, 0, version);
+  assert.match(run("v20.19.2").stderr, /Node\.js 26 or later, but this machine has v20\.19\.2.*\/usr\/local/);
+  assert.match(run("").stderr, /has none.*\/usr\/local/);
+});
+
 test("install warns if npm has to choose the versions", (t) => {
   const manifest = { "package.json": { dependencies: { "socket.io": "^4.7.5" } } };
   assert.match(check(t, manifest), /^install: warning: app\/ has no package-lock\.json.*node_modules/);

@@ -11,7 +11,7 @@ from_conda() {
 }
 from_conda glibc --no-deps sysroot_linux-64=2.17
 # Newer versions of Python crash under Wine 8.
-from_conda windows --platform win-64 python=3.11 pip nodejs=20
+from_conda windows --platform win-64 python=3.11 pip nodejs=26
 
 export WINEPREFIX=$folder/wine WINEDEBUG=-all
 WINEDLLOVERRIDES='mscoree=;mshtml=' wine winecfg -v win10

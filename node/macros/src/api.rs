@@ -15,7 +15,7 @@ pub(crate) fn expand(arguments: TokenStream, block: TokenStream) -> Result<Token
         return Err(Error::new(arguments.span(), why));
     }
     let mut block: ItemImpl = parse2(block)?;
-    if let Some((_, of, _)) = &block.trait_ {
+    if let Some((of, _)) = &block.trait_ {
         let why = "`#[api]` is for the `impl` block of a type, not of a trait";
         return Err(Error::new(of.span(), why));
     }

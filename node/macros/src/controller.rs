@@ -14,7 +14,7 @@ use method::{Kind, Method};
 pub(crate) fn expand(arguments: TokenStream, block: TokenStream) -> Result<TokenStream> {
     let place: Place = parse2(arguments)?;
     let mut block: ItemImpl = parse2(block)?;
-    if let Some((_, of, _)) = &block.trait_ {
+    if let Some((of, _)) = &block.trait_ {
         let why = "`#[controller]` is for the `impl` block of a type, not of a trait";
         return Err(Error::new(of.span(), why));
     }

@@ -3,20 +3,20 @@
 use proc_macro2::Span;
 use syn::spanned::Spanned as _;
 use syn::{
-    Error, FnArg, GenericParam, PatType, Receiver, Result, ReturnType, Signature, Type, TypePath,
+    Error, FnArg, GenericParam, PatType, Receiver, ReceiverKind, Result, ReturnType, Signature,
+    Type, TypePath,
 };
 
 /// Refuses a receiver that is not `&self`, because the calls of `who` share the instance.
 pub(crate) fn check_shared(receiver: &Receiver, who: &str) -> Result<()> {
-    if receiver.mutability.is_some() && receiver.reference.is_some() {
-        let why =
-            format!("{who} run at the same time: take `&self`, and keep what changes in a `Mutex`");
-        return Err(Error::new(receiver.span(), why));
-    }
-    if receiver.reference.is_none() || receiver.colon_token.is_some() {
-        return Err(Error::new(receiver.span(), "take `&self`: all calls share the instance"));
-    }
-    Ok(())
+    let why = match receiver.kind {
+        ReceiverKind::Reference(_, _, None) => return Ok(()),
+        ReceiverKind::Reference(..) => {
+            format!("{who} run at the same time: take `&self`, and keep what changes in a `Mutex`")
+        }
+        _ => "take `&self`: all calls share the instance".to_owned(),
+    };
+    Err(Error::new(receiver.span(), why))
 }
 
 /// Refuses generic types, because no caller could choose them.

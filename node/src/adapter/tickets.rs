@@ -239,7 +239,7 @@ mod tests {
     use std::sync::Arc;
 
     use serde_json::json;
-    use smallvec::smallvec;
+    use smallvec::SmallVec;
 
     use super::*;
     use crate::adapter::{Outbox, OutboxLimits, Recipient};
@@ -263,9 +263,9 @@ mod tests {
         let mut ahead = LookAhead::new(&local, 1, false);
         assert_eq!(ahead.wanted(&ticket), [0, 2]);
         let (namespace, owner) = (ByteString::from("/"), Owner::NOBODY);
-        let rooms = smallvec!["b".into()];
+        let rooms = SmallVec::from(["b".into()]);
         ahead.note(&Effect::Joined { namespace: namespace.clone(), owner, socket, rooms });
-        ahead.note(&Effect::Left { namespace, owner, socket, rooms: smallvec!["a".into()] });
+        ahead.note(&Effect::Left { namespace, owner, socket, rooms: SmallVec::from(["a".into()]) });
         assert_eq!(ahead.wanted(&ticket), [0, 1, 2]);
         local.commit_rooms(&socket, &["a".into()], RoomAction::Leave);
         assert_eq!(ahead.wanted(&ticket), [1, 2]);

@@ -243,12 +243,12 @@ fn convert(settings: Value, places: &Places) -> Result<FullConfig, ConfigError> 
 }
 
 fn read<T: DeserializeOwned>(key: &str, given: Value, places: &Places) -> Result<T, ConfigError> {
-    spelling::read(key, given, |key| places.text_of(key), |given| Ok(given.deserialize()?))
+    spelling::read(key, given, |key| places.text_of(key), |given| given.deserialize())
         .map_err(|error| places.explain(&error))
 }
 
 fn read_recovery(given: Value, places: &Places) -> Result<Option<RecoveryConfig>, ConfigError> {
-    spelling::read("recovery", given, |key| places.text_of(key), |given| Ok(switch(given)?))
+    spelling::read("recovery", given, |key| places.text_of(key), |given| switch(given))
         .map_err(|error| places.explain(&error))
 }
 

@@ -113,9 +113,9 @@ pub(super) fn read<'t, T>(
     key: &str,
     mut given: Value,
     typed: impl Fn(&str) -> Option<&'t str>,
-    convert: impl Fn(&Value) -> Result<T, Box<Error>>,
-) -> Result<T, Box<Error>> {
-    let mut replaced: Option<Box<Error>> = None;
+    convert: impl Fn(&Value) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let mut replaced: Option<Error> = None;
     loop {
         let mut error = match convert(&given) {
             Ok(converted) => return Ok(converted),

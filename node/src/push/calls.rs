@@ -8,7 +8,7 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use http::{HeaderMap, HeaderValue};
 use serde_json::{Map, Value};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::call_error::CallError;
 use super::config::Scope;
@@ -141,7 +141,7 @@ impl Call {
     }
 
     /// Each part of the call, with the scope that it needs, and its target if it has one.
-    pub(super) fn targets(&mut self) -> SmallVec<[(Scope, Option<&mut Recipients>); 1]> {
+    pub(super) fn targets(&mut self) -> SmallVec<(Scope, Option<&mut Recipients>), 1> {
         let part = |to, write: &Write| match write {
             Write::Emit { .. } => (Scope::Emit, Some(to)),
             Write::Revoke { .. } => (Scope::Manage, None),
@@ -149,7 +149,9 @@ impl Call {
         };
         match self {
             Self::Write(to, write) => [part(to, write)].into(),
-            Self::CountedEmit(to, _) => smallvec![(Scope::Emit, Some(to)), (Scope::Read, None)],
+            Self::CountedEmit(to, _) => {
+                SmallVec::from([(Scope::Emit, Some(to)), (Scope::Read, None)])
+            }
             Self::Rooms(to, _) => [(Scope::Read, Some(to))].into(),
             Self::Batch(writes) => writes.iter_mut().map(|(to, write)| part(to, write)).collect(),
             Self::Ask { to, .. } => [(Scope::Emit, Some(to))].into(),

@@ -26,7 +26,7 @@ pub(super) struct Field<'a> {
 #[derive(Deserialize)]
 struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 
-struct Members<'a>(SmallVec<[(Name<'a>, &'a RawValue); 6]>);
+struct Members<'a>(SmallVec<(Name<'a>, &'a RawValue), 6>);
 
 impl<'de> Deserialize<'de> for Members<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

@@ -64,7 +64,7 @@ async fn keep_running(io: &Io, name: &str, task: &Task, epoch: u64) -> Infallibl
     loop {
         let result = AssertUnwindSafe(async { task(io.clone(), epoch).await }).catch_unwind().await;
         let error = match result {
-            Ok(Ok(())) => return pending().await,
+            Ok(Ok(())) => break,
             Ok(Err(error)) => WithCauses(&*error).to_string(),
             Err(_panic) => "it has panicked".to_owned(),
         };
@@ -75,4 +75,5 @@ async fn keep_running(io: &Io, name: &str, task: &Task, epoch: u64) -> Infallibl
         }
         tokio::time::sleep(RESTART_DELAY).await;
     }
+    pending().await
 }

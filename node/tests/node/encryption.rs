@@ -149,6 +149,7 @@ async fn worker_connects_by_tls_with_the_certificate_for_clients() {
 async fn connect_by_tls(address: SocketAddr, dir: &Path) -> io::Result<TlsStream<TcpStream>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(files(dir).0).unwrap()).unwrap();
+    #[expect(deprecated, reason = "the node has only this provider")]
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()

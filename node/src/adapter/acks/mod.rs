@@ -120,7 +120,7 @@ impl From<SocketAnswers> for Answers {
 /// many have answered or ended.
 #[derive(Debug)]
 pub(super) struct AckCollector {
-    nodes: SmallVec<[NodeAcks; 3]>,
+    nodes: SmallVec<NodeAcks, 3>,
     answers: Vec<SocketAnswer>,
     /// Whether all nodes that will answer are known. Before that, the collector cannot be
     /// complete.

@@ -303,7 +303,7 @@ impl Local {
         if !self.may_match(target) {
             return;
         }
-        let own_ids: SmallVec<[_; 1]> = target.rooms.iter().map(own_id).collect();
+        let own_ids: SmallVec<_, 1> = target.rooms.iter().map(own_id).collect();
         let values =
             target.filter.as_ref().filter(|_| target.rooms.is_empty()).map(WantedValues::of);
         let checks = Checks::new(target, plane);

@@ -313,7 +313,7 @@ impl Shard {
 pub(super) struct LocalSocket {
     pub(super) recipient: Arc<Recipient>,
     pub(super) session: Option<Arc<SessionValue>>,
-    pub(super) rooms: SmallVec<[ByteString; 1]>,
+    pub(super) rooms: SmallVec<ByteString, 1>,
     /// Stays empty in a namespace without recovery.
     pub(super) sent: SentPackets,
     visited: u64,

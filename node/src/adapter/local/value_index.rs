@@ -15,10 +15,10 @@ const MAX_KEYS_OF_FILTER: usize = 8;
 /// costs several visits of all sockets, so changing keys must not build one each time.
 const MISSES_PER_REPLACEMENT: u32 = 32;
 
-type Hashes = SmallVec<[TargetHash; 2]>;
+type Hashes = SmallVec<TargetHash, 2>;
 
 /// Some keys of a filter, each with the hashes of the values that it accepts.
-pub(super) struct WantedValues<'a>(SmallVec<[(&'a str, Hashes); 2]>);
+pub(super) struct WantedValues<'a>(SmallVec<(&'a str, Hashes), 2>);
 
 impl<'a> WantedValues<'a> {
     pub(super) fn of(filter: &'a SessionFilter) -> Self {
@@ -69,7 +69,7 @@ impl ValueIndex {
         &mut self,
         WantedValues(wanted): &WantedValues<'_>,
         sessions: impl Fn() -> I,
-    ) -> Option<SmallVec<[u32; 8]>> {
+    ) -> Option<SmallVec<u32, 8>> {
         wanted.iter().for_each(|(key, _)| self.use_key(key, &sessions));
         let list = |(key, hashes): &'_ (&str, Hashes)| {
             let slots = &self.keys.iter().find(|index| *index.name == **key)?.slots;
@@ -77,7 +77,7 @@ impl ValueIndex {
                 hashes.clone().into_iter().flat_map(|it| slots.range((it, 0)..=(it, u32::MAX)));
             Some((rows, SmallVec::new()))
         };
-        let mut lists: SmallVec<[_; 2]> = wanted.iter().filter_map(list).collect();
+        let mut lists: SmallVec<_, 2> = wanted.iter().filter_map(list).collect();
         while !lists.is_empty() {
             for (rest, found) in &mut lists {
                 let Some((_, slot)) = rest.next() else { return Some(std::mem::take(found)) };

@@ -64,7 +64,7 @@ fn reach_of<'a>(change: &'a Change, state: &'a State, has_filter: bool) -> Optio
         namespace: Some(namespace),
         nodes: nodes_of(namespace, target),
     };
-    let at = |node: NodeId| Some(NodeIds::from_slice(&[node]));
+    let at = |node: NodeId| Some(NodeIds::from([node]));
     Some(match change {
         Change::Packet(packet) => in_namespace(&packet.namespace, &packet.target),
         Change::Notice(notice) => {

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use bytestring::ByteString;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::Adapter;
@@ -89,8 +89,8 @@ impl Cluster {
             namespace,
             applied,
             target: Target {
-                rooms: smallvec![room.clone()],
-                except: smallvec![room],
+                rooms: SmallVec::from([room.clone()]),
+                except: SmallVec::from([room]),
                 filter: None,
             },
             payload: Payload {

@@ -144,7 +144,7 @@ mod tests {
     use proptest::prelude::*;
     use prost::Message as _;
     use serde_json::json;
-    use smallvec::smallvec;
+    use smallvec::SmallVec;
 
     use super::*;
     use crate::state::{SessionFilter, Target};
@@ -154,8 +154,8 @@ mod tests {
             namespace: "/chat".into(),
             applied: 7,
             target: Target {
-                rooms: smallvec!["a".into(), "ü".into()],
-                except: smallvec!["b".into()],
+                rooms: SmallVec::from(["a".into(), "ü".into()]),
+                except: SmallVec::from(["b".into()]),
                 filter: Some(SessionFilter::try_from(json!({"name": "ann"})).unwrap()),
             },
             payload: Payload {

@@ -174,7 +174,7 @@ impl CountedSubscription {
     }
 }
 
-pub(super) type RoomNames = SmallVec<[ByteString; 2]>;
+pub(super) type RoomNames = SmallVec<ByteString, 2>;
 
 /// The rooms that a socket has to leave and join after a subscription could not be committed.
 #[derive(Debug, Default)]

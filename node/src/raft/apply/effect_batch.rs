@@ -77,7 +77,7 @@ impl EffectBatch {
             self.registration_changed = true;
             waiter = outputs.waiters.take(proposer.incarnation, applied.seq);
         }
-        let mut queued = SmallVec::<[usize; 2]>::new();
+        let mut queued = SmallVec::<usize, 2>::new();
         for effect in applied.effects {
             match &effect {
                 Effect::CallRuns { began } => {

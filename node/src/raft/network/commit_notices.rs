@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _, stream};
 use openraft::raft::AppendEntriesRequest;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use tokio::time::{Instant, timeout_at};
 
 use crate::raft::base::types::TypeConfig;
@@ -103,7 +103,7 @@ pub(in crate::raft) fn gather_replies<T: Send>(
     // The first reply tells the leader where to go on.
     let gathered = stream::unfold(replies.enumerate().fuse(), |mut replies| async move {
         let (number, (first, may_wait)) = replies.next().await?;
-        let mut gathered: SmallVec<[T; 1]> = smallvec![first];
+        let mut gathered: SmallVec<T, 1> = SmallVec::from([first]);
         if may_wait && number > 0 {
             let until = Instant::now() + REPLY_DELAY;
             while let Ok(Some((_, (reply, may_wait)))) = timeout_at(until, replies.next()).await {

@@ -41,7 +41,7 @@ impl KeeperChoice {
         }
         let recipients = recipients();
         candidates.sort_by_key(|node| (!recipients.contains(node), node.wrapping_sub(me)));
-        let keepers = Keepers::from_slice(candidates.get(..count)?);
+        let keepers = Keepers::from(candidates.get(..count)?);
         self.current = Some((keepers.clone(), now + TERM));
         Some(keepers)
     }

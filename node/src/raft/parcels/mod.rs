@@ -315,7 +315,7 @@ fn is_decided(state: &State, sender: Owner, first_seq: u64) -> bool {
 fn recipients(state: &State, change: &Change) -> NodeIds {
     match change {
         Change::Packet(packet) => state.likely_nodes_of_target(&packet.namespace, &packet.target),
-        Change::Notice(notice) => NodeIds::from_slice(&[notice.to]),
+        Change::Notice(notice) => NodeIds::from([notice.to]),
         _ => NodeIds::new(),
     }
 }

@@ -33,7 +33,7 @@ struct Run {
 /// Who may want a packet.
 struct Audience<'a> {
     namespace: &'a Namespace,
-    hashes: SmallVec<[TargetHash; 1]>,
+    hashes: SmallVec<TargetHash, 1>,
     session_key: Option<&'a str>,
 }
 
@@ -81,7 +81,7 @@ impl Packing {
             return true;
         }
         let max_fetchers = self.0.iter().map(|run| run.bytes).sum::<usize>() / min_bytes;
-        let mut counted = SmallVec::<[NodeId; 16]>::new();
+        let mut counted = SmallVec::<NodeId, 16>::new();
         for node in fetchers {
             if !counted.contains(&node) {
                 counted.push(node);
@@ -185,7 +185,7 @@ fn audience_of<'a>(change: &'a Change, keys: &'a SessionKeys) -> Option<Audience
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use smallvec::smallvec;
+    use smallvec::SmallVec;
 
     use super::*;
     use crate::protocol::socketio::Payload;
@@ -214,7 +214,7 @@ mod tests {
             Proposal { node: 1, incarnation: 1, first_seq: 10, stamp_ms: 0, changes };
         let keys = SessionKeys::new(["user"]);
         let packing = Packing::plan(&proposal.changes, min_bytes, &keys, |name| name != "/kept");
-        let runs = packing.map(|packing| packing.replace(&mut proposal, 7, &smallvec![2]));
+        let runs = packing.map(|packing| packing.replace(&mut proposal, 7, &SmallVec::from([2])));
         (proposal.changes, runs.unwrap_or_default())
     }
 

@@ -29,11 +29,11 @@ pub(crate) struct Listener<H> {
 
 /// A copy of the handlers that are about to run. There are rarely more than two, one of the
 /// namespace and one of the socket. So the list rarely allocates memory.
-pub(crate) type HandlerList<H> = SmallVec<[H; 2]>;
+pub(crate) type HandlerList<H> = SmallVec<H, 2>;
 
 /// The listeners to one event, in the order in which they are called.
 #[derive(Clone)]
-pub(crate) struct Listeners<H>(SmallVec<[Listener<H>; 1]>);
+pub(crate) struct Listeners<H>(SmallVec<Listener<H>, 1>);
 
 impl<H> Default for Listeners<H> {
     fn default() -> Self {

@@ -253,9 +253,9 @@ impl ConnectionSockets {
 
     /// Returns the namespaces of the sockets that `belongs` selects, in the order in which the
     /// client asked for them.
-    fn names(&self, belongs: impl Fn(&SocketEntry) -> bool) -> SmallVec<[ByteString; 1]> {
+    fn names(&self, belongs: impl Fn(&SocketEntry) -> bool) -> SmallVec<ByteString, 1> {
         let entries = self.sockets.iter().filter(|&entry| belongs(entry));
-        let mut entries: SmallVec<[&SocketEntry; 1]> = entries.collect();
+        let mut entries: SmallVec<&SocketEntry, 1> = entries.collect();
         entries.sort_unstable_by_key(|entry| entry.number);
         entries.iter().map(|entry| entry.socket.namespace_inner().name().clone()).collect()
     }

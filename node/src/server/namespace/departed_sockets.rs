@@ -155,7 +155,7 @@ mod tests {
     use std::sync::Mutex;
     use std::time::Duration;
 
-    use futures_util::{SinkExt as _, StreamExt as _};
+    use futures_util::SinkExt as _;
     use tempfile::TempDir;
     use tokio::net::TcpStream;
     use tokio_tungstenite::WebSocketStream;

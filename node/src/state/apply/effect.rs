@@ -193,4 +193,4 @@ pub(crate) struct MissedDisconnect {
 }
 
 /// The effects of one change; in most cases there is exactly one.
-pub(crate) type Effects = SmallVec<[Effect; 1]>;
+pub(crate) type Effects = SmallVec<Effect, 1>;

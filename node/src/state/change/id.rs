@@ -33,7 +33,7 @@ const VALUES: [u8; 256] = {
 /// fifth of the time of a general encoder.
 fn encode(bits: &[u8; 15]) -> [u8; 20] {
     let mut text = [0; 20];
-    for (bits, text) in bits.chunks_exact(3).zip(text.chunks_exact_mut(4)) {
+    for (bits, text) in bits.as_chunks::<3>().0.iter().zip(text.as_chunks_mut::<4>().0) {
         let group = u32::from_be_bytes([0, bits[0], bits[1], bits[2]]);
         for (nth, char) in text.iter_mut().enumerate() {
             *char = ALPHABET[(group >> (18 - 6 * nth)) as usize & 63];
@@ -45,7 +45,7 @@ fn encode(bits: &[u8; 15]) -> [u8; 20] {
 /// The inverse of [`encode`].
 fn decode(text: &[u8; 20]) -> [u8; 15] {
     let mut bits = [0; 15];
-    for (text, bits) in text.chunks_exact(4).zip(bits.chunks_exact_mut(3)) {
+    for (text, bits) in text.as_chunks::<4>().0.iter().zip(bits.as_chunks_mut::<3>().0) {
         let value = |group: u32, char: &u8| group << 6 | u32::from(VALUES[usize::from(*char)]);
         bits.copy_from_slice(&text.iter().fold(0, value).to_be_bytes()[1..]);
     }

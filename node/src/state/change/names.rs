@@ -7,4 +7,4 @@ use smallvec::SmallVec;
 pub(crate) type Namespace = ByteString;
 
 /// The names of rooms to join or leave; in most cases one.
-pub type Rooms = SmallVec<[ByteString; 1]>;
+pub type Rooms = SmallVec<ByteString, 1>;

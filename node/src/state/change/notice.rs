@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use bytestring::ByteString;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::target::Target;
 use super::{Namespace, NodeId};
@@ -37,8 +37,8 @@ impl Target {
     pub(crate) fn of_notice(to: NodeId) -> Self {
         let room = ByteString::from_static(ROOM);
         Self {
-            rooms: smallvec![room.clone()],
-            except: smallvec![room, to.to_string().into()],
+            rooms: SmallVec::from([room.clone()]),
+            except: SmallVec::from([room, to.to_string().into()]),
             filter: None,
         }
     }

@@ -27,7 +27,7 @@ use crate::protocol::socketio::Payload;
 pub(crate) struct RawPacket<'a> {
     pub(crate) namespace: &'a [u8],
     /// The target's `rooms`, and then its `except`.
-    pub(crate) names: SmallVec<[&'a [u8]; 4]>,
+    pub(crate) names: SmallVec<&'a [u8], 4>,
     pub(crate) room_count: usize,
     pub(crate) json: &'a [u8],
     pub(crate) uncompressed: bool,
@@ -208,11 +208,11 @@ mod tests {
     fn texts_cannot_share_a_character() {
         let texts: [&[u8]; 6] = [b"/", b"room", b"except", b"[]", b"room", b"[]"];
         let finish = |[namespace, room, except, json, next_room, next_json]: [&[u8]; 6]| {
-            let names = SmallVec::from_slice(&[room, except]);
+            let names = SmallVec::from([room, except]);
             let first = RawPacket { namespace, names, room_count: 1, json, uncompressed: false };
             let mut run = RunBuilder::new(0);
             run.begin(&first);
-            let names = SmallVec::from_slice(&[next_room]);
+            let names = SmallVec::from([next_room]);
             run.push(&RawPacket { names, json: next_json, ..first });
             run.finish()
         };

@@ -5,7 +5,7 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 /// Where each name ends in the string.
-pub(in crate::state) type NameEnds = SmallVec<[u32; 4]>;
+pub(in crate::state) type NameEnds = SmallVec<u32, 4>;
 
 #[derive(Clone, Copy)]
 pub(crate) struct PacketTexts<'a> {

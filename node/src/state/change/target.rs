@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use bytestring::ByteString;
 use serde_json::{Map, Number, Value};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::id::SocketId;
 use super::login::USER_KEY;
@@ -16,8 +16,8 @@ use super::login::USER_KEY;
 /// empty list means all sockets), in none of `except`, and its session matches `filter`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Target {
-    pub rooms: SmallVec<[ByteString; 1]>,
-    pub except: SmallVec<[ByteString; 1]>,
+    pub rooms: SmallVec<ByteString, 1>,
+    pub except: SmallVec<ByteString, 1>,
     pub filter: Option<SessionFilter>,
 }
 
@@ -44,8 +44,8 @@ fn is_marker(room: &str) -> bool {
 impl Target {
     /// Selects the sockets with these ids. Unlike a target with the same `rooms`, it leaves out
     /// other sockets that have joined these rooms.
-    pub(crate) fn by_id(ids: SmallVec<[ByteString; 1]>) -> Self {
-        Self { rooms: ids, except: smallvec![ByteString::from_static(BY_ID)], filter: None }
+    pub(crate) fn by_id(ids: SmallVec<ByteString, 1>) -> Self {
+        Self { rooms: ids, except: SmallVec::from([ByteString::from_static(BY_ID)]), filter: None }
     }
 
     pub(crate) fn is_by_id(&self) -> bool {
@@ -358,8 +358,8 @@ mod tests {
     fn everything_that_a_client_may_choose_is_counted() {
         let filter = json!({"a": "x".repeat(1000), "b".repeat(1000): 1});
         let target = Target {
-            rooms: smallvec::smallvec!["r".repeat(1000).into()],
-            except: smallvec::smallvec!["e".repeat(1000).into()],
+            rooms: SmallVec::from(["r".repeat(1000).into()]),
+            except: SmallVec::from(["e".repeat(1000).into()]),
             filter: Some(SessionFilter::try_from(filter).unwrap()),
         };
         assert!((4000..4100).contains(&target.bytes()), "{}", target.bytes());
@@ -367,7 +367,7 @@ mod tests {
 
     #[test]
     fn mark_of_a_volatile_packet_is_no_room() {
-        for mut target in [Target::default(), Target::by_id(smallvec!["id".into()])] {
+        for mut target in [Target::default(), Target::by_id(SmallVec::from(["id".into()]))] {
             target.exclude(["muted".into(), VOLATILE.into()]);
             assert!(!target.is_volatile());
             target.mark_volatile();
@@ -378,7 +378,8 @@ mod tests {
 
     #[test]
     fn excluded_room_cannot_restrict_a_target_to_a_worker() {
-        let mut restricted = Target { except: smallvec!["muted".into()], ..Target::default() };
+        let mut restricted =
+            Target { except: SmallVec::from(["muted".into()]), ..Target::default() };
         restricted.restrict_to_worker(u64::MAX);
         assert_eq!(restricted.worker(), Some(u64::MAX));
         assert_eq!(restricted.excluded_rooms(), ["muted"]);
@@ -425,7 +426,7 @@ mod tests {
             (json!(0), "-0", false),
             (json!(7.5), "7.5", false),
         ] {
-            for (wanted, value) in [(number.clone(), json!(text)), (json!(text), number.clone())] {
+            for (wanted, value) in [(number.clone(), json!(text)), (json!(text), number)] {
                 let accepts = |key: &str, has_twin| {
                     let filter = SessionFilter::try_from(json!({"user": wanted, "team": wanted}));
                     let filter = filter.unwrap().with_user_twin(has_twin);

@@ -27,8 +27,9 @@ impl TextPatch {
         let end = to.len() - suffix;
         // Only the changed middle is indexed, so a single small change costs no index.
         let mut blocks = foldhash::HashMap::default();
-        for (number, block) in from[prefix..from.len() - suffix].chunks_exact(BLOCK).enumerate() {
-            blocks.entry(block).or_insert(prefix + number * BLOCK);
+        let (middle, _rest) = from[prefix..from.len() - suffix].as_chunks::<BLOCK>();
+        for (number, block) in middle.iter().enumerate() {
+            blocks.entry(block.as_slice()).or_insert(prefix + number * BLOCK);
         }
 
         let mut writer = PatchWriter { new, written: 0, pieces: Vec::new() };
@@ -94,7 +95,7 @@ impl PatchWriter<'_> {
 
 /// Compares whole blocks first, which is several times faster than single bytes.
 fn common_prefix(one: &[u8], other: &[u8]) -> usize {
-    let blocks = one.chunks_exact(BLOCK).zip(other.chunks_exact(BLOCK));
+    let blocks = one.as_chunks::<BLOCK>().0.iter().zip(other.as_chunks::<BLOCK>().0);
     let skipped = BLOCK * blocks.take_while(|(one, other)| one == other).count();
     let bytes = one[skipped..].iter().zip(&other[skipped..]);
     skipped + bytes.take_while(|(one, other)| one == other).count()

@@ -29,7 +29,7 @@ pub(crate) fn node_hash(node: NodeId) -> TargetHash {
     crc32fast::hash(&node.to_le_bytes())
 }
 
-pub(crate) type Keepers = SmallVec<[NodeId; 2]>;
+pub(crate) type Keepers = SmallVec<NodeId, 2>;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Ticket {
@@ -102,7 +102,7 @@ impl Ticket {
         Self {
             namespace: "/".into(),
             parcel: 1,
-            keepers: smallvec::smallvec![2],
+            keepers: SmallVec::from([2]),
             first: 0,
             hashes: packets.concat().into_iter().map(room_hash).collect(),
             counts: packets.iter().map(|rooms| rooms.len() as u32).collect(),

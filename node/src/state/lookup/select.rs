@@ -17,7 +17,7 @@ use crate::state::sockets::rooms::RoomMembers;
 use crate::state::sockets::{SocketRow, is_own_room};
 
 /// The nodes of a target, sorted and without duplicates. In most cases there are few.
-pub(crate) type NodeIds = SmallVec<[NodeId; 4]>;
+pub(crate) type NodeIds = SmallVec<NodeId, 4>;
 
 /// To visit more sockets than this takes milliseconds. Such work must not run on a thread that
 /// serves clients or sends heartbeats.

@@ -104,7 +104,7 @@ struct Share<'a> {
 
 struct Tracked {
     /// The `info` of each connected socket, sorted.
-    sockets: SmallVec<[(Rank, Arc<str>); 1]>,
+    sockets: SmallVec<(Rank, Arc<str>), 1>,
     /// That of the highest rank. It stays during the grace period.
     info: Arc<str>,
     grace_end_ms: u64,

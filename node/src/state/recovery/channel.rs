@@ -56,7 +56,7 @@ impl Default for Link {
 /// The links of one packet, in the order of its rooms, each with the hash of its room. If the packet
 /// names a room again, that link leads to the packet itself, and is not part of the channel.
 #[derive(Debug, Default)]
-pub(super) struct Links(pub(super) SmallVec<[(Link, RoomHash); 1]>);
+pub(super) struct Links(pub(super) SmallVec<(Link, RoomHash), 1>);
 
 /// Links do not count when states are compared. After a snapshot was decoded, none leads to an
 /// evicted packet, but the channels have the same packets.

@@ -41,7 +41,7 @@ pub(crate) struct Departed {
     /// The last node that had the socket.
     pub(crate) node: NodeId,
     pub(crate) departure: Departure,
-    pub(in crate::state) rooms: SmallVec<[Arc<str>; 1]>,
+    pub(in crate::state) rooms: SmallVec<Arc<str>, 1>,
     pub(in crate::state) stamp_ms: u64,
 }
 

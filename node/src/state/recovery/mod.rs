@@ -333,7 +333,7 @@ impl State {
         &self,
         id: &SocketBits,
         rooms: &Rooms,
-    ) -> SmallVec<[Option<Arc<str>>; 1]> {
+    ) -> SmallVec<Option<Arc<str>>, 1> {
         if self.history(id).is_none() {
             return SmallVec::new();
         }
@@ -515,7 +515,7 @@ impl RecoveryWindow {
     /// Puts a socket into exactly these value rooms.
     fn set_value_rooms(&mut self, socket: &SocketBits, rooms: &[ValueRoom], position: LogPosition) {
         let Some(history) = self.history(socket) else { return };
-        let before: SmallVec<[ValueRoom; 2]> = history.value_rooms().collect();
+        let before: SmallVec<ValueRoom, 2> = history.value_rooms().collect();
         for &room in before.iter().filter(|room| !rooms.contains(room)) {
             let (last, oldest) = (self.last_packet_for(room, socket), self.oldest());
             let history = self.history_mut(socket).expect("the socket was found above");

@@ -29,7 +29,7 @@ impl RoomHash {
 
 /// A usual name lies in the map itself, which saves a cache miss for each look-up.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct RoomName(SmallVec<[u8; 24]>);
+struct RoomName(SmallVec<u8, 24>);
 
 impl Hash for RoomName {
     fn hash<H: Hasher>(&self, state: &mut H) {

@@ -44,14 +44,14 @@ impl WindowKeys {
     }
 
     /// The rooms of a socket with this session.
-    pub(super) fn rooms_of(&self, session: Option<&SessionValue>) -> SmallVec<[ValueRoom; 2]> {
+    pub(super) fn rooms_of(&self, session: Option<&SessionValue>) -> SmallVec<ValueRoom, 2> {
         let room = |key: &str| digest_of(key, session?.object.get(key)?);
         self.0.iter().filter_map(|(key, _)| room(key)).collect()
     }
 
     /// The rooms of a packet. A key counts only for packets after it was added, because the sockets
     /// joined its rooms then.
-    pub(super) fn rooms_for(&self, packet: &WindowPacket) -> Option<SmallVec<[ValueRoom; 2]>> {
+    pub(super) fn rooms_for(&self, packet: &WindowPacket) -> Option<SmallVec<ValueRoom, 2>> {
         let filter = packet.filter().filter(|_| !packet.texts().has_rooms())?;
         self.0.iter().filter(|(_, since)| *since < packet.position).find_map(|(key, _)| {
             filter.values_of(key)?.map(|wanted| digest_of(key, &wanted)).collect()

@@ -119,7 +119,7 @@ impl WindowPacket {
             position,
             stamp_ms,
             texts: texts.all.into(),
-            name_ends: NameEnds::from_slice(texts.name_ends),
+            name_ends: NameEnds::from(texts.name_ends),
             room_count: texts.room_count,
             marks: TargetMarks {
                 is_by_id,

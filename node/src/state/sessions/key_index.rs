@@ -127,7 +127,7 @@ impl SessionKeys {
 
     /// The entries that together contain all sessions that the filter may match. They have the same
     /// key. None if the filter uses no indexed key.
-    pub(crate) fn entries_of(&self, filter: &SessionFilter) -> Option<SmallVec<[IndexEntry; 2]>> {
+    pub(crate) fn entries_of(&self, filter: &SessionFilter) -> Option<SmallVec<IndexEntry, 2>> {
         (0..).zip(&*self.0).find_map(|(key, name)| {
             let values = filter.values_of(name)?;
             values.map(|it| Scalar::of(&it).map(|value| IndexEntry { key, value })).collect()

@@ -63,7 +63,7 @@ pub(super) struct SocketTable {
 struct NamespaceRow {
     /// One scope for each owner that has sockets in this namespace, with the number of these
     /// sockets. Sorted by owner.
-    scopes: SmallVec<[(Arc<SocketScope>, u32); 3]>,
+    scopes: SmallVec<(Arc<SocketScope>, u32), 3>,
     /// Lets a target without rooms skip the sockets of other namespaces.
     members: RoomMembers,
     rooms: RoomTable,

@@ -149,7 +149,7 @@ impl RoomRow {
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::state) enum RoomMembers {
     /// Up to [`FEW`] sockets.
-    Few(SmallVec<[SocketBits; 1]>),
+    Few(SmallVec<SocketBits, 1>),
     Many(OrdSet<SocketBits>),
 }
 
@@ -228,7 +228,7 @@ impl RoomMembers {
 
 /// The number of members on each node, sorted by node. A node without members has no entry.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct CountByNode(SmallVec<[(NodeId, u32); 1]>);
+struct CountByNode(SmallVec<(NodeId, u32), 1>);
 
 impl CountByNode {
     fn add(&mut self, node: NodeId) {

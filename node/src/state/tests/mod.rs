@@ -18,7 +18,7 @@ mod tenure;
 
 use bytestring::ByteString;
 use serde_json::json;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::*;
 use super::{Applied, Change, Effect, Effects, Outcome, Proposal};
@@ -347,7 +347,7 @@ fn target_is_evaluated_at_its_log_position() {
     assert_eq!(log.propose(3, change).effects.len(), 2);
     assert_eq!(log.state.matching("/", &to(&["c"])), [socket(1), socket(2)]);
 
-    let target = Target { except: smallvec!["c".into()], ..Target::default() };
+    let target = Target { except: SmallVec::from(["c".into()]), ..Target::default() };
     assert_eq!(log.state.matching("/", &target), [socket(3)]);
     let change = Change::LeaveMatching {
         namespace: "/".into(),

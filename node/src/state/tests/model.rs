@@ -541,7 +541,7 @@ fn a_target() -> impl Strategy<Value = Target> {
             .prop_map(|filter| SessionFilter::try_from(filter).unwrap()),
     );
     (some_rooms(), some_rooms(), 0..12, filter).prop_map(|(rooms, mut except, unused, filter)| {
-        except.extend((0..unused).map(|n| format!("unused {n}").into()));
+        except.extend((0..unused).map(|n| ByteString::from(format!("unused {n}"))));
         Target { rooms, except, filter }
     })
 }

@@ -27,8 +27,7 @@ impl ContentEncoding {
     pub(crate) fn choose(headers: &HeaderMap) -> Option<Self> {
         let lines = headers.get_all(header::ACCEPT_ENCODING).into_iter();
         let lines = lines.filter_map(|line| line.to_str().ok());
-        let accepted: SmallVec<[_; 8]> =
-            lines.flat_map(|line| line.split(',')).map(parse).collect();
+        let accepted: SmallVec<_, 8> = lines.flat_map(|line| line.split(',')).map(parse).collect();
         // For the same quality, a name ranks above `*`, and an earlier entry above a later one.
         let rank = |encoding: Self| {
             let named = |wanted: &str| {

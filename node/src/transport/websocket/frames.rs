@@ -349,12 +349,11 @@ pub(crate) fn close_content(code: Option<CloseCode>) -> Vec<u8> {
 fn unmask(content: &mut [u8], header: &FrameHeader) {
     let mask = header.mask.expect("unmasked frames were refused");
     let mask_twice = u64::from_ne_bytes(std::array::from_fn(|i| mask[i % 4]));
-    let mut chunks = content.chunks_exact_mut(8);
-    for chunk in &mut chunks {
-        let bytes: [u8; 8] = (&*chunk).try_into().expect("a chunk is eight bytes");
-        chunk.copy_from_slice(&(u64::from_ne_bytes(bytes) ^ mask_twice).to_ne_bytes());
+    let (chunks, rest) = content.as_chunks_mut::<8>();
+    for chunk in chunks {
+        *chunk = (u64::from_ne_bytes(*chunk) ^ mask_twice).to_ne_bytes();
     }
-    for (byte, mask) in chunks.into_remainder().iter_mut().zip(mask.into_iter().cycle()) {
+    for (byte, mask) in rest.iter_mut().zip(mask.into_iter().cycle()) {
         *byte ^= mask;
     }
 }

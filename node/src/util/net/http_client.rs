@@ -18,10 +18,10 @@ use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use percent_encoding::percent_decode_str;
 use tokio::sync::OnceCell;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tower::ServiceExt as _;
 
+use super::tls::provider::provider;
 use super::tls::{FileError, PemFile};
 
 const AUTHORITIES_VARIABLE: &str = "SSL_CERT_FILE";
@@ -94,7 +94,7 @@ impl PooledClient {
 }
 
 fn tls_config(authorities: RootCertStore) -> Result<ClientConfig, tokio_rustls::rustls::Error> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider()));
     let builder = builder.with_safe_default_protocol_versions()?;
     Ok(builder.with_root_certificates(authorities).with_no_client_auth())
 }

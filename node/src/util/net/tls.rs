@@ -12,6 +12,7 @@ mod node_tls;
 mod peer_failures;
 mod pem_file;
 mod pem_text;
+pub(super) mod provider;
 mod public_keys;
 mod reloaded;
 mod secret_keys;

@@ -211,7 +211,7 @@ fn is_in(choices: &[Choice], value: Option<&Value>, work: &Work) -> bool {
     }
 }
 
-type PathValues<'a> = SmallVec<[Option<Cow<'a, Value>>; 4]>;
+type PathValues<'a> = SmallVec<Option<Cow<'a, Value>>, 4>;
 
 /// Collects the values at a path. If the next key is not a number, the search goes through all
 /// elements of an array.

@@ -44,7 +44,7 @@ pub(super) struct Match {
 }
 
 /// Most events have one match, which needs no allocation.
-pub(super) type Matches = SmallVec<[Match; 2]>;
+pub(super) type Matches = SmallVec<Match, 2>;
 
 impl EventMatcher {
     pub(in crate::dialects::controllers) fn new<C>(

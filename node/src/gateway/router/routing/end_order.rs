@@ -59,7 +59,7 @@ struct Recovery {
     since: Instant,
     next_query: Instant,
     /// The nodes that have no older connection of the socket.
-    cleared: SmallVec<[NodeId; 2]>,
+    cleared: SmallVec<NodeId, 2>,
     /// The agents that have no older connection of the socket from a silent node.
     cleared_agents: Vec<(u64, Owner)>,
 }

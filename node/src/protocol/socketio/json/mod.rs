@@ -304,7 +304,7 @@ pub(super) fn unquote(quoted: &str) -> String {
 
 /// Decodes the sequence of `\uXXXX` escapes at the start of `text`. Returns the rest of the text.
 fn push_utf16<'a>(text: &'a str, out: &mut String) -> &'a str {
-    let mut units: SmallVec<[u16; 8]> = SmallVec::new();
+    let mut units: SmallVec<u16, 8> = SmallVec::new();
     let mut rest = text;
     while let Some(digits) = rest.strip_prefix("\\u").and_then(|rest| rest.get(..4)) {
         let Ok(unit) = u16::from_str_radix(digits, 16) else { break };

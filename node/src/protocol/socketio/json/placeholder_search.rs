@@ -16,7 +16,7 @@ pub(in crate::protocol::socketio) struct Placeholder {
     pub(in crate::protocol::socketio) at: Range<usize>,
 }
 
-pub(in crate::protocol::socketio) type Placeholders = SmallVec<[Placeholder; 4]>;
+pub(in crate::protocol::socketio) type Placeholders = SmallVec<Placeholder, 4>;
 
 /// Finds every object with `"_placeholder":true` in a checked text, ordered by the position of its
 /// number. Fails if such an object has no number.
@@ -28,7 +28,7 @@ pub(in crate::protocol::socketio) fn placeholders(
 ) -> Result<Placeholders, ProtocolError> {
     let bytes = text.as_bytes();
     let mut found = Placeholders::new();
-    let mut open: SmallVec<[OpenContainer; 8]> = SmallVec::new();
+    let mut open: SmallVec<OpenContainer, 8> = SmallVec::new();
     let mut at = 0;
     while let Some(byte) = bytes.get(at) {
         let start = at;

@@ -572,17 +572,17 @@ pub(super) mod tests {
     use std::collections::BTreeSet;
 
     use serde_json::json;
-    use smallvec::smallvec;
+    use smallvec::SmallVec;
 
     use super::*;
 
     pub(in crate::raft::network::wire) fn every_change() -> Vec<Change> {
         let socket = SocketId::random();
         let session = SessionId::random();
-        let rooms = smallvec![ByteString::from("a"), ByteString::from("ü")];
+        let rooms = SmallVec::from([ByteString::from("a"), ByteString::from("ü")]);
         let target = Target {
-            rooms: smallvec![ByteString::from("a")],
-            except: smallvec![ByteString::from("b")],
+            rooms: SmallVec::from([ByteString::from("a")]),
+            except: SmallVec::from([ByteString::from("b")]),
             filter: Some(
                 SessionFilter::try_from(json!({"user": 1, "a": null}))
                     .unwrap()

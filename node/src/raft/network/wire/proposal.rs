@@ -298,7 +298,7 @@ mod tests {
 
     use proptest::collection::vec;
     use proptest::prelude::*;
-    use smallvec::smallvec;
+    use smallvec::SmallVec;
 
     use super::*;
     use crate::protocol::socketio::Payload;
@@ -313,11 +313,12 @@ mod tests {
     }
 
     fn plain_packets() -> Vec<Change> {
-        let (rooms, except) = (smallvec!["a".into(), "".into(), "ü".into()], smallvec!["b".into()]);
+        let (rooms, except) =
+            (SmallVec::from(["a".into(), "".into(), "ü".into()]), SmallVec::from(["b".into()]));
         vec![
             packet("/", Target::default(), |_| {}),
             packet("/", Target { rooms, except, filter: None }, |_| {}),
-            packet("/", Target::by_id(smallvec!["id".into()]), |_| {}),
+            packet("/", Target::by_id(SmallVec::from(["id".into()])), |_| {}),
             packet("/", Target::default(), |packet| packet.uncompressed = true),
             packet("/ü", Target::default(), |_| {}),
             packet("/", Target::default(), |_| {}),
@@ -378,9 +379,9 @@ mod tests {
         for first_seq in [0, 1, u64::MAX] {
             let (node, incarnation, stamp_ms) = (1 << 47, 0, 1_700_000_000_000);
             let mut changes = every_change();
-            let rooms = smallvec![long.clone(), "".into(), long.clone()];
+            let rooms = SmallVec::from([long.clone(), "".into(), long.clone()]);
             changes.push(Change::Leave { socket: SocketId::random(), rooms });
-            changes.push(Change::Join { socket: SocketId::random(), rooms: smallvec![] });
+            changes.push(Change::Join { socket: SocketId::random(), rooms: SmallVec::new() });
             let message = proto::Proposal {
                 node,
                 incarnation,

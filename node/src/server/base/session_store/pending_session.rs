@@ -63,7 +63,7 @@ pub(in crate::server) enum Edit {
 
 /// The edits of finished writes. They must be dropped while the sessions are not locked, because
 /// the destructor of a change may use a session.
-pub(super) type FinishedEdits = SmallVec<[Edit; 1]>;
+pub(super) type FinishedEdits = SmallVec<Edit, 1>;
 
 /// The object that a write creates, and its JSON text.
 pub(super) struct NewValue {

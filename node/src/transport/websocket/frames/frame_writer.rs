@@ -104,7 +104,7 @@ impl FrameWriter {
         }
         let mut scratch = Scratch::take();
         let parts = self.copy_short_packets(&mut scratch);
-        let slices: SmallVec<[IoSlice<'_>; 8]> = parts
+        let slices: SmallVec<IoSlice<'_>, 8> = parts
             .iter()
             .map(|part| match part {
                 WriteSlice::Copied(range) => IoSlice::new(&scratch[range.clone()]),
@@ -114,7 +114,7 @@ impl FrameWriter {
         try_write(&slices)
     }
 
-    fn copy_short_packets(&self, scratch: &mut Scratch) -> SmallVec<[WriteSlice; 8]> {
+    fn copy_short_packets(&self, scratch: &mut Scratch) -> SmallVec<WriteSlice, 8> {
         let mut parts = SmallVec::new();
         let mut copied = 0;
         let mut start = 0;

@@ -12,6 +12,7 @@ use tokio_rustls::server::TlsStream;
 use super::chain_status::ChainStatus;
 use super::identity::Identity;
 use super::pem_file::PemFile;
+use super::provider::provider;
 use super::reloaded::Reloaded;
 use super::x509::SERVER_AUTH;
 use super::{FileError, ListenTls};
@@ -51,7 +52,7 @@ impl ClientTls {
 
 fn read(certificate: &PemFile, key: &PemFile) -> Result<Served, FileError> {
     let identity = Identity::read(certificate, key)?;
-    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ServerConfig::builder_with_provider(Arc::new(provider()))
         .with_safe_default_protocol_versions()
         .expect("the provider has all versions")
         .with_no_client_auth()

@@ -8,7 +8,7 @@ use tokio_rustls::rustls::client::danger::{
 };
 use tokio_rustls::rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use tokio_rustls::rustls::crypto::{
-    WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
 };
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
@@ -25,6 +25,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::chain_status::ChainStatus;
 use super::identity::Identity;
 use super::pem_file::PemFile;
+use super::provider::provider;
 use super::secret_keys::SecretKeys;
 use super::x509::{CLIENT_AUTH, SERVER_AUTH};
 use super::{ClusterSecret, FileError};
@@ -50,7 +51,7 @@ const HAS_TLS13: &str = "the provider has TLS 1.3";
 impl LinkConfigs {
     pub(super) fn from_secrets(secrets: &[ClusterSecret]) -> Self {
         let keys = Arc::new(SecretKeys::new(secrets));
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(provider());
         let server = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
             .expect(HAS_TLS13)
@@ -71,7 +72,7 @@ impl LinkConfigs {
             let added = roots.add(certificate);
             added.map_err(|error| files.ca.error(&format!("has no valid certificate: {error}")))?;
         }
-        let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
+        let (roots, provider) = (Arc::new(roots), Arc::new(provider()));
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
         let clients = clients.build().expect("there is a CA, and no list of revocations");
         let algorithms = provider.signature_verification_algorithms;

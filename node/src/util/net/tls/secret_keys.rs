@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit as _, Mac};
 use sha2::Sha256;
 use tokio_rustls::rustls::client::ResolvesClientCert;
 use tokio_rustls::rustls::client::danger::{
@@ -28,6 +28,7 @@ use tokio_rustls::rustls::{
 };
 
 use super::ClusterSecret;
+use super::provider::provider;
 
 /// Keeps the key apart from all other uses of the same secret.
 const PURPOSE: &[u8] = b"flotilla: the key between nodes, version 1";
@@ -88,7 +89,7 @@ fn verify(
     signature: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
     let key = SubjectPublicKeyInfoDer::from(&key[..]);
-    let algorithms = ring::default_provider().signature_verification_algorithms;
+    let algorithms = provider().signature_verification_algorithms;
     verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms)
 }
 
