@@ -440,7 +440,7 @@ sim-build: tools
 # Links the programs that cargo's messages in the file $(1) name into the folder $(2), without the hash in their names.
 # A program that has not changed stays in place, because a suite may be using it.
 link_programs = mkdir -p $(2)/examples && grep -oP '"executable":"\K[^"]+' $(1) | while read -r built; do \
-	name=$${built\#\#*/debug/}; name=$${name\#deps/}; link="$(2)/$${name%-????????????????}"; \
+	name=$${built\#\#*/debug/}; name=$${name\#\#*/out/}; link="$(2)/$${name%-????????????????}"; \
 	[ "$$built" -ef "$$link" ] || ln -f "$$built" "$$link"; done
 
 BUILD_PROGRAMS = $(REFUSE_SPACE)mkdir -p target; \

@@ -35,11 +35,13 @@ def library(messages: list[dict[str, Any]], name: str, version: str | None) -> P
 
 def rustc_flags(manifest: Path) -> list[str]:
     messages = [json.loads(line) for line in MESSAGES.read_text().splitlines()]
-    flags = [f"-Ldependency={ROOT}/target/debug/deps"]
+    files = [Path(file) for message in messages for file in message.get("filenames", [])]
+    flags = sorted({f"-Ldependency={file.parent}" for file in files if file.name.startswith("lib")})
     for package, source in tomllib.loads(manifest.read_text())["dependencies"].items():
         name = package.replace("-", "_")
         version = source if isinstance(source, str) else source.get("version")
-        flags.append(f"--extern={name}={library(messages, name, version)}")
+        code = library(messages, name, version)
+        flags += [f"--extern={name}={file}" for file in (code, code.with_suffix(".rmeta"))]
     return flags
 
 

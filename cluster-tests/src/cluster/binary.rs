@@ -27,14 +27,10 @@ pub(super) fn find() -> PathBuf {
         .clone()
 }
 
-// Tests run from `target/debug/deps`, tools from `target/debug`.
+// Tests run from `target/debug/build/PACKAGE/HASH/out`, tools from `target/debug`.
 fn beside(own: &Path) -> PathBuf {
-    let directory = own.parent().expect("a program lies in a directory");
-    let profile = if directory.ends_with("deps") {
-        directory.parent().expect("`deps` lies in a profile's directory")
-    } else {
-        directory
-    };
+    let levels = if own.parent().is_some_and(|folder| folder.ends_with("out")) { 5 } else { 1 };
+    let profile = own.ancestors().nth(levels).expect("a program lies in a profile's directory");
     profile.join("flotilla")
 }
 
@@ -56,7 +52,7 @@ mod tests {
     #[test]
     fn tests_and_tools_find_the_program_of_their_own_profile() {
         let wanted = Path::new("/w/target/debug/flotilla");
-        assert_eq!(beside(Path::new("/w/target/debug/deps/story-1a2b")), wanted);
+        assert_eq!(beside(Path::new("/w/target/debug/build/tests/1a2b/out/story-1a2b")), wanted);
         assert_eq!(beside(Path::new("/w/target/debug/bench")), wanted);
     }
 }

@@ -65,7 +65,7 @@ fn has_key(table: &Dict, key: &str) -> bool {
     })
 }
 
-/// Returns the parts of a file, or the line and what is wrong with it, as in `2: invalid string`.
+/// Returns the parts of a file, or the line and what is wrong with it, as in `2: duplicate key`.
 /// A later part begins with empty lines, so that its lines have their numbers in the file.
 fn parse(bytes: &[u8]) -> Result<Vec<(String, Dict)>, String> {
     let mut text = lowercase_booleans(decode(bytes)?);
@@ -279,7 +279,7 @@ mod tests {
             ("[log]\nformat = “json”\n", 2, "plain quotes"),
             ("```toml\n[log]\n```\n", 1, "remove the lines"),
             ("[log]\rformat = 'json'\r", 1, "line ends"),
-            ("[log]\nformat = \n", 2, "invalid string"),
+            ("[log]\nformat = \n", 2, "must be quoted"),
             ("[log]\nformat = '''\n", 2, ""),
         ] {
             let error = refused(text.as_bytes());

@@ -28,15 +28,24 @@ struct Order;
 async fn greet(_socket: Socket, _name: &str) {}
 ";
 
-/// Returns the newest build of this package's library. It is beside the program of the tests.
-fn library(folder: &Path) -> PathBuf {
-    let files = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap());
-    let libraries = files.filter(|file| {
-        let name = file.file_name().into_string().unwrap();
+fn entries(folder: PathBuf) -> impl Iterator<Item = PathBuf> {
+    std::fs::read_dir(folder).into_iter().flatten().map(|entry| entry.unwrap().path())
+}
+
+/// Cargo builds each crate, and this test, into a folder `build/PACKAGE/HASH/out`.
+fn crate_folders() -> Vec<PathBuf> {
+    let build = std::env::current_exe().unwrap().ancestors().nth(4).unwrap().to_owned();
+    entries(build).flat_map(entries).map(|unit| unit.join("out")).collect()
+}
+
+/// Returns the metadata of the newest build of this package's library.
+fn library(folders: &[PathBuf]) -> PathBuf {
+    let libraries = folders.iter().cloned().flat_map(entries).filter(|file| {
+        let name = file.file_name().unwrap().to_string_lossy();
         name.starts_with("libflotilla-") && name.ends_with(".rlib")
     });
     let newest = libraries.max_by_key(|file| file.metadata().unwrap().modified().unwrap());
-    newest.expect("the tests are linked with the library").path()
+    newest.expect("the tests are linked with the library").with_extension("rmeta")
 }
 
 /// Compiles the code with the compiler of this test, and returns its messages.
@@ -44,15 +53,14 @@ fn compile(code: &str) -> String {
     let folder = tempfile::tempdir().unwrap();
     let source = folder.path().join("mistakes.rs");
     std::fs::write(&source, code).unwrap();
-    let program = std::env::current_exe().unwrap();
-    let dependencies = program.parent().unwrap();
+    let folders = crate_folders();
     let output = Command::new(Path::new(env!("CARGO")).with_file_name("rustc"))
         // The library's source paths are relative to this directory. The compiler needs the files
         // to quote them.
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))
         .args(["--edition=2024", "--crate-type=lib", "--emit=metadata", "--cap-lints=allow"])
-        .arg(format!("-Ldependency={}", dependencies.display()))
-        .arg(format!("--extern=flotilla={}", library(dependencies).display()))
+        .args(folders.iter().map(|folder| format!("-Ldependency={}", folder.display())))
+        .arg(format!("--extern=flotilla={}", library(&folders).display()))
         .arg("--out-dir")
         .arg(folder.path())
         .arg(source)

@@ -325,7 +325,7 @@ fn value_that_cannot_work_is_refused_with_its_key_and_place() {
 #[test]
 fn file_with_a_syntax_error_is_refused_with_the_line() {
     let error = refused("[engine]\npath = \n", &[], &[]);
-    assert!(error.starts_with("node.toml:2: invalid string"), "{error}");
+    assert!(error.starts_with("node.toml:2: string values must be quoted"), "{error}");
     let args = Args { config: Some("/nowhere/node.toml".into()), ..Args::default() };
     let error = FullConfig::from_sources(&args, []).unwrap_err();
     assert_eq!(error.to_string(), "/nowhere/node.toml: cannot be read");
