@@ -121,6 +121,21 @@ function reportFailure(handle, handleConnection) {
 }
 
 /**
+ * NestJS 12 catches the errors of `handleConnection` for its exception filters, so `reportFailure` never sees them.
+ * @param {any} controller
+ */
+function hookConnectionErrors(controller) {
+  const { handleLifecycleHookError } = controller;
+  if (!handleLifecycleHookError) return;
+  /** @type {(handler: any, hook: string, args: any[], error: unknown) => unknown} `args` has the socket first */
+  controller.handleLifecycleHookError = function (handler, hook, args, error) {
+    if (hook === "handleConnection" && !isResponse(error, handler?.filters ?? []))
+      handleOf(args[0])?.reportDropped("handler_failed", CONNECT_EVENT, error);
+    return handleLifecycleHookError.call(this, handler, hook, args, error);
+  };
+}
+
+/**
  * An error that a filter of the application handles alone is no failure, like one that the handler catches.
  * @param {any} proxy NestJS passes it the errors of handlers, also those of their Observables
  * @param {any} baseFilter responds with "Internal server error" to the errors that reach it
@@ -172,6 +187,7 @@ function watchNestHandlers() {
       if (IoAdapter) hookAdapter(prototype, load("rxjs"));
       else {
         hookController(prototype);
+        hookConnectionErrors(prototype);
         const { BaseWsExceptionFilter } = load("./exceptions/base-ws-exception-filter.js");
         hookErrors(load("./context/ws-proxy.js").WsProxy.prototype, BaseWsExceptionFilter.prototype);
       }

@@ -79,7 +79,7 @@ test("a broken login shows in the status", { concurrency: true }, async (t) => {
 
 test("errors of NestJS gateways count as failures, and their responses do not", async (t) => {
   const node = await startNode(t, "nest/errors.js");
-  for (const kind of ["ws", "http"]) await connect(t, node.url, { auth: { kind } });
+  for (const kind of ["ws", "http", "filtered"]) await connect(t, node.url, { auth: { kind } });
   const client = await connect(t, node.url);
   const failures = async () => [
     await node.metric("flotilla_events_failed_total"),
