@@ -4,7 +4,8 @@ const AS_IT_CAME = "what a client sends is passed on as it came; the official se
 const BASE64 = "what is no base64 is refused; Node's decoder passes over what it does not know";
 const UTF8 = "what is no UTF-8 is refused, as in a WebSocket frame; Node's decoder puts U+FFFD for it";
 const EXACT_IDS = "an id that 64 bits do not hold is refused; the official server answers another id than the client's";
-const WHOLE_PLACEHOLDERS = "a placeholder that names no attachment is refused whatever its number; the official server puts null for a fraction";
+const BAD_AUTH = "a CONNECT whose auth is no JSON is refused; the official server takes it for one without auth";
+const NO_PAYLOAD = "an event or ack without a payload has no arguments; from socket.io-parser 4.2.8 on, the official server closes the connection";
 const WS_WORDS = "a bad WebSocket handshake is refused with one text; npm's ws has one for each header";
 
 const CLOSES = "a client that closes is gone at once; the official server lets it run into the ping timeout";
@@ -32,6 +33,7 @@ const ACCEPTED = {
   "EIO3 payload: in bad binary": WHOLE,
   "EIO3 payload: whose length is too short": WHOLE,
   ...all("client bundle", VARIES, ["whole", "minified", "as a module", "with msgpack", "its map", "with a query", "gzip", "by HEAD"]),
+  "by websocket, not yet connected: CONNECT with bad JSON": BAD_AUTH,
   ...inBoth({
     "an event with an id beyond all numbers": EXACT_IDS,
     "an event with duplicate keys": AS_IT_CAME,
@@ -39,7 +41,9 @@ const ACCEPTED = {
     "an event with numbers of all kinds": AS_IT_CAME,
     "a binary event with one placeholder twice": AS_IT_CAME,
     "a binary event with an attachment that nothing names": AS_IT_CAME,
-    "a placeholder that is a fraction": WHOLE_PLACEHOLDERS,
+    "CONNECT with bad JSON": BAD_AUTH,
+    "an event whose payload is missing": NO_PAYLOAD,
+    "an ack whose payload is missing": NO_PAYLOAD,
     "a placeholder that is none": AS_IT_CAME,
     "a placeholder with more in it": AS_IT_CAME,
   }),

@@ -348,8 +348,7 @@ impl Client {
         let state = self.state_of(&body.namespace)?;
         let (namespace, id) = (body.namespace.clone(), body.id);
         let payload = body.into_payload(parts);
-        // The official server accepts an event without a payload. No handler can listen to
-        // it.
+        // The codec accepts an event without a payload. No handler can listen to it.
         let has_name = payload.has_event_name();
         match state {
             NamespaceState::Connected if has_name => {
