@@ -15,8 +15,6 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-# With this value, a baseline of 0.1.11 behaves like this version.
-RELEASED_COMPATIBILITY = "0.1.9"
 MAX_VOTERS = 3
 # Long times, so that a busy machine causes no election, and heartbeats disturb the figures less.
 PATIENT = [
@@ -43,7 +41,7 @@ def free_port() -> int:
 def environment() -> dict[str, str]:
     """The settings of `make cluster`: the log is not synced, and a thread that wakes does not preempt another."""
     local = {"FLOTILLA_RAFT__DURABILITY": "os", "FLOTILLA_NODE__SCHEDULING": "batch"}
-    return local | {"FLOTILLA_COMPATIBILITY": RELEASED_COMPATIBILITY} | dict(os.environ)
+    return local | dict(os.environ)
 
 
 def init_settings(binary: str, flags: Sequence[str]) -> dict[str, Any]:

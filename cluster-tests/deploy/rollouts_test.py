@@ -25,7 +25,10 @@ from history import lacks_program, lacks_sources, program_of, unpack
 QUICK = ["--set=settings.drain_delay=0s", r"--set=settings.cluster\.lease=20s", r"--set=settings.raft\.durability=os"]
 
 # The last release cannot read the data of a higher level.
-KEEP_ROLLBACK = "--set=settings.cluster.max_feature_level=10"
+RELEASED_LEVEL = 11
+KEEP_ROLLBACK = f"--set=settings.cluster.max_feature_level={RELEASED_LEVEL}"
+
+ALLOW_PLAIN = "--set=settings.cluster.allow_plain=true"
 
 VERSION = documents(CHART / "Chart.yaml")[0]["appVersion"]
 
@@ -103,11 +106,11 @@ class Rollouts(unittest.TestCase):
         self.use_released_program()
         chart = self.released_chart()
         if not has_secret:
-            service = rendered(chart=chart)["Service flotilla-nodes"]
+            service = rendered({}, ALLOW_PLAIN, chart=chart)["Service flotilla-nodes"]
             service["metadata"]["labels"]["app.kubernetes.io/managed-by"] = "Helm"
             service["metadata"]["annotations"] = {"meta.helm.sh/release-name": "flotilla", "meta.helm.sh/release-namespace": self.namespace}
             plane.call("POST", f"{self.kubelet.path}/services", service)
-        self.upgrade(values, chart=chart)
+        self.upgrade(values, *([] if has_secret else [ALLOW_PLAIN]), chart=chart)
 
     def wait_for_version(self, version):
         def versions():
@@ -279,16 +282,16 @@ class Rollouts(unittest.TestCase):
         with self.assertRaisesRegex(HelmError, "the nodes have no secret"):
             self.upgrade({"storage": {"size": "5Gi"}})
 
-    def test_last_release_without_a_secret_is_refused_until_it_gets_one(self):
+    def test_cluster_without_a_secret_is_refused_until_it_gets_one(self):
         self.install_last_release({"settings": {"apps": "relay"}}, has_secret=False)
         self.wait_for_version(LAST_RELEASE)
         before = plane.call("GET", self.stateful_set).json()["spec"]
         with self.assertRaisesRegex(HelmError, r"--set clusterSecret=\$\(openssl rand -hex 32\)"):
-            self.upgrade({}, "--reuse-values")
+            self.upgrade({"settings": {"apps": "relay"}})
         self.assertEqual(plane.call("GET", self.stateful_set).json()["spec"], before)
 
         secret = new_secret()
-        self.assertRegex(self.upgrade({"clusterSecret": secret}, "--reuse-values"), "(?s)ONE STEP IS LEFT.*run the relay")
+        self.assertRegex(self.upgrade({"clusterSecret": secret, "settings": {"apps": "relay"}}), "(?s)ONE STEP IS LEFT.*run the relay")
         self.wait_for_version(VERSION)
         self.assertNotIn("ONE STEP IS LEFT", self.roll_out({}))
         names = ("CLUSTER__SECRET", "CLUSTER__ALLOW_PLAIN", "ADMIN__TOKEN", "APPS")
@@ -312,32 +315,32 @@ class Rollouts(unittest.TestCase):
                 plane.call("POST", self.stateful_set.removesuffix("/flotilla"), stateful_set)
 
         self.use_released_program()
-        apply({}, chart=self.released_chart())
+        apply({}, ALLOW_PLAIN, chart=self.released_chart())
         self.wait_for_version(LAST_RELEASE)
         with self.assertRaisesRegex(HelmError, "settings.cluster.allow_plain=true for the first rollout") as refusal:
             apply({})
         name, content = created_secret(re.search("kubectl .*", str(refusal.exception))[0])
         self.create_secret(name, content)
-        apply({"existingSecret": name}, "--set=settings.cluster.allow_plain=true")
+        apply({"existingSecret": name}, ALLOW_PLAIN)
         self.wait_for_version(VERSION)
         apply({"existingSecret": name})
         self.wait()
         self.assertEqual([self.variable("CLUSTER__SECRET"), self.variable("CLUSTER__ALLOW_PLAIN")], [content["cluster-secret"], None])
 
     def test_cluster_of_the_last_release_is_upgraded_and_rolled_back_with_its_secrets(self):
-        self.install_last_release({"push": {"enabled": True}, "settings": {"compatibility": "0.1.9"}})
+        self.install_last_release({"push": {"enabled": True}})
         self.wait_for_version(LAST_RELEASE)
         secrets = self.kubelet.secrets()
         # This flag keeps the defaults of the released chart, and hides those of the current one.
         self.upgrade({}, "--reuse-values", KEEP_ROLLBACK)
         self.wait_for_version(VERSION)
-        self.assertEqual([self.variable("COMPATIBILITY"), self.kubelet.secrets()], ["0.1.9", secrets])
+        self.assertEqual(self.kubelet.secrets(), secrets)
 
         self.roll_back()
         self.wait_for_version(LAST_RELEASE)
-        self.assertEqual([self.variable("COMPATIBILITY"), self.kubelet.secrets()], ["0.1.9", secrets])
+        self.assertEqual(self.kubelet.secrets(), secrets)
 
-    def test_upgrade_steps_without_compatibility_lose_no_emit(self):
+    def test_upgrade_steps_lose_no_emit(self):
         deployment = f"/apis/apps/v1/namespaces/{self.namespace}/deployments/flotilla-workers"
 
         def status():
@@ -359,15 +362,13 @@ class Rollouts(unittest.TestCase):
         self.use_chat_of_the_guide()
         workers = {"enabled": True, "image": {"repository": "guide", "tag": LAST_RELEASE}, "extraEnv": [{"name": "PORT", "value": "0"}]}
         values = recovery_values() | {"workers": workers, "push": {"enabled": True}}
+        values["settings"]["compatibility"] = "0.1.9"
         self.install_last_release(values)
         wait_for(LAST_RELEASE, LAST_RELEASE)
         assert_no_gap = self.watch_clients()
         assert_no_gap()
 
-        values["settings"]["compatibility"] = "0.1.9"
-        self.upgrade(values, chart=self.released_chart())
-        wait_for(LAST_RELEASE, LAST_RELEASE)
-        assert_no_gap()
+        del values["settings"]["compatibility"]
 
         # The rollout begins with the highest number.
         last = self.kubelet.running["flotilla-0"]
@@ -380,12 +381,11 @@ class Rollouts(unittest.TestCase):
 
         self.upgrade(values, KEEP_ROLLBACK)
         wait_for(VERSION, LAST_RELEASE)
-        self.assertEqual(status()["feature_level"], 10)
+        self.assertEqual(status()["feature_level"], RELEASED_LEVEL)
         assert_no_gap()
 
         self.upgrade(values, f"--set=workers.image.tag={VERSION}")
         wait_for(VERSION, VERSION)
-        until("a higher feature level", lambda: status()["feature_level"] > 10)
         assert_no_gap()
 
     def test_upgrade_with_an_older_compatibility_changes_nothing(self):
@@ -443,7 +443,7 @@ class Rollouts(unittest.TestCase):
         secrets = self.kubelet.secrets()
         for values, flags in (({}, ["--reuse-values"]), ({"push": {"enabled": True}}, [])):
             self.upgrade(values, *flags)
-            self.assertEqual([self.variable("COMPATIBILITY"), self.variable("CLUSTER__ISOLATION_TIMEOUT")], [None, None])
+            self.assertIsNone(self.variable("CLUSTER__ISOLATION_TIMEOUT"))
             self.assertEqual(self.kubelet.secrets(), secrets)
 
     def test_subchart_of_the_last_release_is_not_renamed(self):

@@ -1,5 +1,5 @@
 // Lets the last release write `data` and `state.json` into its folder: node write_data.mjs COMMIT
-// With --old-values after the commit, 0.1.11 writes the folder COMMIT-old-values. README.md says what that holds.
+// It also writes the folder COMMIT-workers. README.md says what each one holds.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
@@ -10,7 +10,8 @@ import { createServer } from "node:http";
 import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { fileURLToPath } from "node:url";
-import { RELEASED_COMPATIBILITY, unpackRelease } from "../../workers/test/lib/releases.mjs";
+import { rawWorker } from "../../workers/test/lib/raw-worker.mjs";
+import { unpackRelease } from "../../workers/test/lib/releases.mjs";
 import { until } from "../../workers/test/lib/until.mjs";
 
 const { io } = createRequire(new URL("../js/", import.meta.url))("socket.io-client");
@@ -20,16 +21,23 @@ const program = execFileSync(path("binary.sh"), [commit], { encoding: "utf8" }).
 const sources = mkdtempSync(`${tmpdir()}/flotilla-release-`);
 process.on("exit", () => rmSync(sources, { recursive: true }));
 const { Server } = createRequire(`${unpackRelease(commit, sources)}/`)("@flotilla/socket.io");
-const hasOldValues = process.argv[3] === "--old-values";
-const compatibility = hasOldValues ? "0.1.3" : RELEASED_COMPATIBILITY;
-const folder = path(hasOldValues ? `${commit}-old-values` : commit);
-const data = `${folder}/data`;
 const namespace = "/recoverable";
-rmSync(data, { recursive: true, force: true });
+let data = "";
+
+/** Starts an empty `data_dir` in this folder. */
+function beginFolder(/** @type {string} */ name) {
+  data = path(`${name}/data`);
+  rmSync(data, { recursive: true, force: true });
+}
+
+function recordState() {
+  writeFileSync(`${data}/../state.json`, execFileSync(program, ["inspect", "--data-dir", data]));
+  rmSync(`${data}/log/lock`, { force: true });
+}
 
 async function startNode(/** @type {string[]} */ settings) {
   const flags = ["--listen", "--admin", "--cluster-address"].flatMap((flag) => [flag, "127.0.0.1:0"]);
-  const all = ["raft.snapshot_interval=100", `compatibility=${compatibility}`, ...settings].flatMap((setting) => ["--set", setting]);
+  const all = ["raft.snapshot_interval=100", ...settings].flatMap((setting) => ["--set", setting]);
   const child = spawn(program, ["--data-dir", data, "--log", "warn", ...flags, ...all], { stdio: "inherit" });
   process.on("exit", () => child.kill("SIGKILL"));
   await until("the addresses", () => existsSync(`${data}/addresses.json`));
@@ -50,6 +58,7 @@ async function startNode(/** @type {string[]} */ settings) {
 
 const logBytes = () => Buffer.concat(readdirSync(`${data}/log`).map((file) => readFileSync(`${data}/log/${file}`)));
 const isInLog = (/** @type {string} */ text) => logBytes().includes(text);
+const newestSnapshot = () => readdirSync(`${data}/snapshots`).filter((file) => file.endsWith(".snapshot")).sort().at(-1);
 const GATEWAY = ["apps=gateway", "gateway.address=127.0.0.1:0", "gateway.placement=namespace"];
 const NO_SNAPSHOTS = "raft.snapshot_interval=1000000";
 
@@ -93,11 +102,56 @@ async function copyData(/** @type {any} */ server, /** @type {{listen: string, a
   await until("the dropped copy", async () => Number(await usage()) < Number(before));
 }
 
+/**
+ * The active worker of the placement `single` loses its link and its client. On the next link, it resends the client's
+ * last data and an emit. Returns that link.
+ */
+async function resendCalls(/** @type {{listen: string, gateway: string}} */ at, /** @type {string} */ name, /** @type {number} */ link) {
+  const open = (/** @type {object} */ calls, /** @type {object} */ more = {}) => {
+    const hello = { name: "active", program: "shop.js", age_ms: 0, reconnects: true, calls: { process: "active", ...calls } };
+    return rawWorker({ after() {} }, { key: "" }, { workersUrl: `ws://${at.gateway}` }, { ...hello, admits: true, lease: true, ...more });
+  };
+  const first = await open({ link, sent: link - 1 });
+  const socket = io(`http://${at.listen}/shop`, { forceNew: true, reconnection: false });
+  const { 3: id, 11: login } = await first.take("connect");
+  await until("a connected socket", () => socket.connected);
+  first.ws.terminate();
+  await until("the closed connection", () => !socket.connected);
+  const second = await open({ link: link + 1, sent: link + 1 }, { replaces: first.welcome.link });
+  const lastData = ["data", ["/shop", id, login.claim], { cart: `last data of ${name}` }];
+  second.send(link, lastData, link + 1, ["emit", "/shop", [], [], [`resent by ${name}`], 0, 0, 0, 0]);
+  await second.take("settled", link + 1);
+  assert.ok(isInLog(`last data of ${name}`) && isInLog(`resent by ${name}`));
+  return second;
+}
+
+/** A restart of the node removes its workers. So only a run of its own can leave a linked worker in a snapshot. */
+async function writeLinkedWorker() {
+  const single = await startNode(["apps=gateway", "gateway.address=127.0.0.1:0", "gateway.placement=single", "recovery.max_age=2m"]);
+  const linked = await resendCalls(single, "wes", 1);
+  const older = newestSnapshot();
+  await until("the next snapshot", () => {
+    linked.send(["emit", "/shop", [], [], ["tick"], 0, 0, 0, 0]);
+    return newestSnapshot() !== older;
+  });
+  linked.ws.terminate();
+  const last = await resendCalls(single, "xia", 3);
+  // `inspect` leaves out the last entry, because no later one records its commit.
+  last.send(["emit", "/shop", [], [], ["final"], 0, 0, 0, 0]);
+  await until("the last emit in the log", () => isInLog("final"));
+  await single.kill();
+}
+
+beginFolder(`${commit}-workers`);
+await writeLinkedWorker();
+recordState();
+
+beginFolder(commit);
 // The gateway cannot run beside the relay. So an earlier run of the node records a worker, its epoch and its sockets' data.
 const earlier = await startNode([...GATEWAY, "recovery.max_age=2m"]);
 const worker = new Server({ flotilla: { url: `ws://${earlier.gateway}` } }).listen(0);
 await releaseKey(worker, earlier);
-if (!hasOldValues) await copyData(worker, earlier, "uma");
+await copyData(worker, earlier, "uma");
 await earlier.kill();
 
 // The backend accepts only the first request, so that later events of presence stay in the queue.
@@ -121,7 +175,7 @@ const settings = [
   `webhook.url=http://127.0.0.1:${backend.address().port}`,
   `webhook.secrets=whsec_${randomBytes(24).toString("base64")}`,
 ];
-let node = await startNode(["apps=relay", ...settings]);
+const node = await startNode(["apps=relay", ...settings]);
 await until("the first event of presence", () => requests > 0);
 
 async function call(/** @type {string} */ name, /** @type {object} */ body, headers = {}) {
@@ -173,6 +227,14 @@ async function emitToLargeId(/** @type {string[]} */ ...names) {
   await call("emit", { to: { namespace, everyone: true, session: { account: ids[1] } }, event: "invoice" });
 }
 
+/** A filter with a number also selects the user whose id is that number as a string. */
+async function emitToNumericUser(/** @type {number} */ user) {
+  const socket = await logIn(String(user));
+  const received = once(socket, "receipt");
+  await call("emit", { to: { namespace, session: { user } }, event: "receipt" });
+  await received;
+}
+
 /** A socket of the main namespace goes offline, and misses a packet that the shared recovery window keeps. */
 async function missInSharedWindow() {
   const socket = io(`http://${node.listen}`, { forceNew: true, reconnection: false });
@@ -186,7 +248,7 @@ async function emitWithoutReplay() {
   const last = await startNode([...GATEWAY, NO_SNAPSHOTS, ...settings]);
   const server = new Server({ flotilla: { url: `ws://${last.gateway}` } }).listen(0);
   await releaseKey(server, last);
-  if (!hasOldValues) await copyData(server, last, "vic");
+  await copyData(server, last, "vic");
   const socket = io(`http://${last.listen}`, { transports: ["websocket"] });
   await until("a socket at the worker", () => server.sockets.sockets.size > 0);
   // A volatile emit enters the log only behind an uncommitted emit. The worker would drop it behind an emit to the same socket.
@@ -194,7 +256,7 @@ async function emitWithoutReplay() {
     server.to("deck").emit("kept");
     server.volatile.emit("volatile");
     server.local.emit("local");
-    return hasOldValues || isInLog('["volatile"]');
+    return isInLog('["volatile"]');
   });
   // `inspect` leaves out the last entry, because no later one records its commit.
   server.emit("last");
@@ -210,6 +272,7 @@ dan.disconnect();
 await changeRights("eve", "fay", "gus");
 await grantByCalls("kim", "lee");
 await emitToLargeId("oda", "pam");
+await emitToNumericUser(7);
 await missInSharedWindow();
 // So many rooms that the cluster forgets the first ones.
 for (let number = 0; number < 70; number++) {
@@ -222,7 +285,6 @@ for (let number = 0; number < 30; number++) {
   await bob.emitWithAck("increment", "count");
   await call("set_session", { to: { namespace, rooms: [ann.id] }, set: { number } }, { "idempotency-key": `key ${number}` });
 }
-const newestSnapshot = () => readdirSync(`${data}/snapshots`).filter((file) => file.endsWith(".snapshot")).sort().at(-1);
 const before = newestSnapshot();
 await until("the next snapshot", async () => {
   await bob.emitWithAck("increment", "count");
@@ -232,17 +294,11 @@ await until("the next snapshot", async () => {
 await changeRights("hal", "ivy", "joe");
 await grantByCalls("max", "ned");
 await emitToLargeId("rex", "sue");
+await emitToNumericUser(8);
 await missInSharedWindow();
 await node.kill();
-if (hasOldValues) {
-  // Only this value gives a `reconnect` the mode `RequireGiven`.
-  node = await startNode(["apps=relay", "compatibility=0.1.4", NO_SNAPSHOTS, ...settings]);
-  await grantByCalls("tom", "una");
-  await node.kill();
-}
 await emitWithoutReplay();
 backend.close();
-writeFileSync(`${folder}/state.json`, execFileSync(program, ["inspect", "--data-dir", data]));
-rmSync(`${data}/log/lock`, { force: true });
+recordState();
 // The workers and clients would keep looking for their nodes.
 process.exit();

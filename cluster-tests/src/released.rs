@@ -8,9 +8,6 @@ use serde_json::Value;
 
 const TABLE: &str = include_str!("../released/releases.toml");
 
-/// The `compatibility` with which a node of the last release behaves like today's.
-pub const COMPATIBILITY: &str = "0.1.9";
-
 #[derive(Clone, Copy, Debug)]
 pub struct Release {
     pub version: &'static str,
@@ -31,7 +28,7 @@ pub fn newest() -> Release {
 /// Each folder with a `data` that a release has written, and its `state.json`.
 pub fn data_folders() -> Vec<PathBuf> {
     let mut folders: Vec<_> = all().map(|release| folder(release.commit)).collect();
-    folders.push(folder("d3bca7c6-old-values"));
+    folders.extend(["d3bca7c6-old-values", "dab94be0-workers"].map(folder));
     folders
 }
 

@@ -57,7 +57,6 @@ async fn last_release_opens_the_log_of_a_killed_node() {
     client.confirm("login", &[json!("last login")]).await.unwrap();
     cluster.kill("n1");
     cluster.set_binary("n1", Some(binary));
-    cluster.set_setting(&["compatibility"], released::COMPATIBILITY);
     cluster.restart("n1").await;
     assert!(cluster.terminate("n1").await.success());
     let state = cluster.inspect("n1").await.to_string();

@@ -17,25 +17,17 @@ use tokio::task::LocalSet;
 use crate::load::{LoadedCluster, with_recovery};
 
 /// No node is ready below this feature level.
-const LOWEST_SERVING_LEVEL: u32 = 10;
+const LOWEST_SERVING_LEVEL: u32 = 11;
 
 /// Starts all nodes with the released program.
 async fn start_released(builder: Builder, released: &Path) -> Cluster {
     let mut cluster = builder.prepare().unwrap();
     for id in cluster.ids() {
-        set_version(&mut cluster, &id, Some(released.to_owned()));
+        cluster.set_binary(&id, Some(released.to_owned()));
         cluster.start_node(&id);
     }
     cluster.wait_all_ready().await;
     cluster
-}
-
-/// Selects the program of a node's next start. `None` is the current version, which gets no value
-/// of `compatibility`.
-fn set_version(cluster: &mut Cluster, id: &str, binary: Option<PathBuf>) {
-    let compatibility = if binary.is_some() { released::COMPATIBILITY } else { "" };
-    cluster.set_setting(&["compatibility"], compatibility);
-    cluster.set_binary(id, binary);
 }
 
 async fn level_at(cluster: &Cluster, id: &str) -> u32 {
@@ -73,7 +65,7 @@ impl Upgrade {
         let status = load.cluster.terminate(id).await;
         assert!(status.success(), "{id} ended with {status}\n{}", load.cluster.logs());
         load.work().await;
-        set_version(&mut load.cluster, id, binary);
+        load.cluster.set_binary(id, binary);
         load.cluster.restart(id).await;
         load.cluster.wait_peers().await;
         load.work().await;
@@ -274,8 +266,8 @@ async fn data_opens_whole(folder: &Path) {
 #[tokio::test]
 async fn stopped_cluster_of_an_old_level_rises_before_it_serves_and_keeps_its_data() {
     let Some(released) = newest().binary() else { return };
-    // With this limit, the last release writes the formats of 0.1.4.
-    let old_level: u32 = 5;
+    // With this limit, the last release writes the formats of 0.1.11.
+    let old_level: u32 = 10;
     let builder = Cluster::builder(3).setting(&["cluster", "max_feature_level"], old_level);
     let mut cluster = start_released(builder, &released).await;
     expect_level(&cluster, old_level).await;
@@ -287,7 +279,7 @@ async fn stopped_cluster_of_an_old_level_rises_before_it_serves_and_keeps_its_da
 
     cluster.set_setting(&["cluster", "max_feature_level"], FeatureLevel::LATEST.number());
     for id in cluster.ids() {
-        set_version(&mut cluster, &id, None);
+        cluster.set_binary(&id, None);
     }
     // A member that is down must not hold the level back.
     cluster.start_node("n1");

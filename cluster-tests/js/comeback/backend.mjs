@@ -80,8 +80,7 @@ export class Backend {
 
   /** Reaches the same sockets as the user's room. @param {string} user */
   emitToSession(user) {
-    // Nodes of the last release hold the cluster at a level at which a number is another user.
-    const isNumber = /^\d+$/.test(user) && !this.setup.releasedNodes;
+    const isNumber = /^\d+$/.test(user);
     return this.emit(`user:${user}`, { session: { user: isNumber ? Number(user) : user } });
   }
 

@@ -235,12 +235,9 @@ for (const [rule, find] of Object.entries(RULES)) {
   }
 }
 
-test("ticks may change their order only with the last release, after an unplanned loss of a link", () => {
-  const count = (cause, numbers, setup) => check({ ticked: RULES.ticked }, read(eventsOf([stop("node", cause), ticks(numbers)])), setup).length;
-  for (const released of [{ releasedNodes: true }, { releasedWorkers: true }]) {
-    assert.deepEqual([count("SIGSTOP", [2, 1], released), count("SIGTERM", [2, 1], released), count("SIGSTOP", [1, 1], released)], [0, 1, 1]);
-  }
-  assert.equal(count("SIGSTOP", [2, 1], SETUP), 1);
+test("ticks must keep their order, also after an unplanned loss of a link", () => {
+  const count = (numbers) => check({ ticked: RULES.ticked }, read(eventsOf([stop("node", "SIGSTOP"), ticks(numbers)])), SETUP).length;
+  assert.deepEqual([count([1, 2]), count([2, 1]), count([1, 1])], [0, 1, 1]);
 });
 
 test("an offline tab is excused only while its upgrade is stuck", () => {

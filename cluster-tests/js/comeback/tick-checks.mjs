@@ -16,42 +16,28 @@ function keepsQuorum(troubles) {
   );
 }
 
-/**
- * Whether a worker may have lost its link without a plan. With the last release, that can reorder its calls.
- * @param {import("./history.mjs").Story} story
- * @param {number} at the arrival of a tick, which a recovery can delay
- */
-function mayHaveLostLink(story, at) {
-  // A planned stop of the leader also logs a change of leader.
-  const isPlanned = (/** @type {string} */ cause) => ["SIGTERM", "leader changed"].includes(cause);
-  return troublesAround(story, at - MAX_AGE, at).some(({ part, cause }) =>
-    part === "node" ? !isPlanned(cause) : part === "worker" && cause === "SIGSTOP",
-  );
-}
-
 /** @type {import("./checks.mjs").Rules} */
 export const TICK_RULES = {
   /** A socket gets the ticks of one process once and in their order, across all links and recoveries. */
-  *ticked(story, { releasedNodes, releasedWorkers }) {
+  *ticked(story) {
     for (const { tab, ticks } of story.tabs.flatMap(({ sockets }) => sockets)) {
       const seen = new Set();
       /** @type {Map<string, number>} */
       const highest = new Map();
-      for (const { process, number, at } of ticks) {
+      for (const { process, number } of ticks) {
         const name = `tick ${number} of ${process}`;
         const before = highest.get(process) ?? 0;
         if (seen.has(name)) yield [tab.name, `got ${name} twice`];
-        else if (number < before && !((releasedNodes || releasedWorkers) && mayHaveLostLink(story, at)))
-          yield [tab.name, `got ${name} after tick ${before}`];
+        else if (number < before) yield [tab.name, `got ${name} after tick ${before}`];
         seen.add(name);
         highest.set(process, Math.max(number, before));
       }
     }
   },
 
-  /** While the cluster has a quorum, a socket misses no tick. The last release loses some, and so does a worker that loses its placement keys. */
-  *missedTick(story, { placement, releasedNodes, releasedWorkers }) {
-    if (placement || releasedNodes || releasedWorkers) return;
+  /** While the cluster has a quorum, a socket misses no tick, unless its worker loses its placement keys. */
+  *missedTick(story, { placement }) {
+    if (placement) return;
     for (const socket of story.tabs.flatMap(({ sockets }) => sockets)) {
       const decider = roomsOf(story, socket);
       const previous = new Map();

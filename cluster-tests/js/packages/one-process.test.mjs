@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
-import { NEWEST_RELEASE, releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { obstacle, openShell, path } from "./computer.mjs";
 import { CALM, blocks, npmInstall, onAll, page, pipDownload, runFailing, runLoop, status } from "./guide.mjs";
 
@@ -119,16 +118,6 @@ test("an application for one process loses no saved data", { skip: obstacle() },
     await runLoop(shell, DEPLOY, ready(1));
     await paste("mv away.pid $MACHINES/10.0.0.3.pid; ssh root@10.0.0.3 systemctl start flotilla");
     await assertServesAlone();
-  });
-
-  await t.test("install refuses the edited releases.sh of the last release", async (t) => {
-    const program = releasedProgram(t, NEWEST_RELEASE);
-    if (!program) return;
-    await paste(`cp flotilla/releases.sh .; ${program} init --dir old --nodes ${MACHINES} --domain chat.example.com
-      sed 's/--omit=dev/& --legacy-peer-deps/' old/releases.sh > flotilla/releases.sh; flotilla init`);
-    assert.match(await runFailing(shell, `bash flotilla/deploy ${home} --keep-app`), /Merge releases\.sh\.new/);
-    await assertSaved();
-    await paste("mv releases.sh flotilla/");
   });
 
   await t.test("a move needs --force, leaves the application in place if it fails, and keeps the data", async () => {

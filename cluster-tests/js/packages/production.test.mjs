@@ -2,7 +2,6 @@
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
-import { NEWEST_RELEASE, releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { obstacle, openShell, path } from "./computer.mjs";
 import {
   CALM,
@@ -379,15 +378,6 @@ app.get("/who")(lambda: f"{flask.request.scheme} {flask.request.remote_addr}")`,
         await shell.eventually(STATUS.trim(), THREE_ALIVE);
         assert.match(await runFailing(shell, "bash flotilla/deploy --wait 3"), /node has not started/);
         assert.notEqual(await current(), good);
-        await t.test("a program of the last release does not return without its compatibility", async (t) => {
-          const released = releasedProgram(t, NEWEST_RELEASE);
-          if (!released) return;
-          const program = "/opt/flotilla/good/release/program";
-          await paste(`ssh root@10.0.0.1 'mv ${program} kept; cat > ${program}; chmod +x ${program}' < ${released}`);
-          const refusal = await runFailing(shell, "bash flotilla/deploy --rollback");
-          await paste(`ssh root@10.0.0.1 mv kept ${program}`);
-          assert.match(refusal, /would behave like 0\.1\.4.*Nothing was replaced/);
-        });
         const output = await runLoop(shell, "bash flotilla/deploy --rollback");
         assert.deepEqual(output.match(/restarting .*/g), ["restarting the node on 10.0.0.1"]);
         assert.equal(await current(), good);

@@ -7,7 +7,6 @@ import { NEWEST_RELEASE, releasedProgram } from "../../../workers/test/lib/relea
 import { obstacle, openShell } from "./computer.mjs";
 import {
   INIT_ON_ALL,
-  assertRefused,
   blocks,
   npmInstall,
   onAll,
@@ -32,32 +31,17 @@ const inProject = (commands) => commands.replaceAll(/ (?=\/(etc|root)\/)/g, " $P
 const stepsIn = (printed) => printed.split("The machines have changed")[1].match(/(?<=^ {2}).*/gm);
 
 /** Leaves the new program in the `PATH`, and the new package in the project's folder. */
-async function installRelease(shell, program, init = INIT_ON_ALL) {
+async function installRelease(shell, program) {
   const { paste, write } = shell;
   write("app.js", blocks("node", "js")[0]);
   await paste("npm init --yes");
   await npmInstall(shell, "socket.io@4.8 ./flotilla-socket.io-*.tgz");
   // The machines' caches must lack these.
   await paste("npm install --save-optional ./flotilla-node-*.tgz");
-  await paste(init.replace("flotilla", program) + ADD_APP);
+  await paste(INIT_ON_ALL.replace("flotilla", program) + ADD_APP);
   await packRelease(shell, program);
   await runLoop(shell, SCP_LOOP, ["is set up", "is set up", "is ready"]);
 }
-
-test("with --shared-state, deploy runs one worker until the upgrade is complete", { skip: obstacle() }, async (t) => {
-  const program = releasedProgram(t, NEWEST_RELEASE);
-  if (!program) return;
-  const shell = openShell(t);
-  await installRelease(shell, program, INIT_ON_ALL.replace("--app-on all", "--shared-state"));
-  const untilWorkers = (count) =>
-    shell.eventually("ssh root@10.0.0.1 flotilla status --json | jq '.workers | length'", RegExp(`^${count}\n$`));
-  await untilWorkers(3);
-  await shell.paste("flotilla init; rm flotilla/*.deb; cp flotilla_*.deb flotilla/");
-  assert.match(await runLoop(shell, "bash flotilla/deploy 10.0.0.1 10.0.0.2", ready(2)), /only one worker runs/);
-  await untilWorkers(1);
-  assert.doesNotMatch(await runLoop(shell, "bash flotilla/deploy"), /only one worker|warning/);
-  await untilWorkers(3);
-});
 
 test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) => {
   const program = releasedProgram(t, NEWEST_RELEASE);
@@ -68,8 +52,6 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
   const installedApps = () =>
     onEach("readlink /opt/flotilla/current; cat /etc/flotilla/app.env /etc/systemd/system/flotilla-app.service");
   const members = async (field) => (await status(shell)).members.map((member) => member[field]).sort();
-  const assertWorkersHaveCompatibility = async () =>
-    assert.equal(await onEach("grep -cx FLOTILLA_COMPATIBILITY=0.1.9 /etc/flotilla/compatibility.env"), "1\n1\n1\n");
 
   await installRelease(shell, program);
   // A program that was built from the Git history has a suffix.
@@ -85,21 +67,17 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
     hosts=$(tac /etc/hosts); echo "$hosts" > /etc/hosts`);
   const { report, survive } = await watchClients(t, shell, 500);
 
-  await t.test(
-    "the released install refuses an older compatibility, and takes the new package with 0.1.9",
-    async () => {
-      await paste(`cp -R flotilla older; rm older/*.deb; cp flotilla_*.deb older/
-      sed -i /^compatibility/s/0.1.9/0.1.8/ older/settings.toml`);
-      assert.match(
-        await runFailing(shell, "bash older/deploy --keep-app"),
-        /0\.1\.8 is not supported.*upgrade steps of 0\.2\.0.*Nothing was replaced/s,
-      );
-      assert.equal(await onEach("flotilla --version"), `flotilla ${released}\n`.repeat(3));
-      await runLoop(shell, "cp flotilla/settings.toml older/; bash older/deploy 10.0.0.1 --keep-app", ready(1));
-      assert.equal(await paste("ssh root@10.0.0.1 flotilla --version"), await paste("flotilla --version"));
-      await assertWorkersHaveCompatibility();
-    },
-  );
+  await t.test("the released install refuses a removed setting, and takes the new package without it", async () => {
+    await paste(`cp -R flotilla older; rm older/*.deb; cp flotilla_*.deb older/
+      sed -i '1i compatibility = "0.1.9"' older/settings.toml`);
+    assert.match(
+      await runFailing(shell, "bash older/deploy --keep-app"),
+      /compatibility: was removed.*Nothing was replaced/s,
+    );
+    assert.equal(await onEach("flotilla --version"), `flotilla ${released}\n`.repeat(3));
+    await runLoop(shell, "cp flotilla/settings.toml older/; bash older/deploy 10.0.0.1 --keep-app", ready(1));
+    assert.equal(await paste("ssh root@10.0.0.1 flotilla --version"), await paste("flotilla --version"));
+  });
 
   await survive("an upgrade, the way back, and the final upgrade", async () => {
     const { feature_level: level } = await status(shell);
@@ -114,12 +92,6 @@ test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) =>
     assert.equal(await onEach("grep -c 'on-marked-down' /etc/haproxy/haproxy.cfg"), "1\n1\n1\n");
     await runLoop(shell, DOWNGRADE);
     assert.deepEqual(await members("version"), Array(3).fill(released));
-    await assertWorkersHaveCompatibility();
-    for (const [edit, message] of [
-      ["d", /would behave like 0\.1\.4.*Nothing was replaced/],
-      ["s/0.1.9/0.1.8/", /would behave like 0\.1\.8.*Nothing was replaced/],
-    ])
-      await assertRefused(shell, `sed -i /^compatibility/${edit} settings.toml`, message, "--keep-app");
     await paste(`mkdir old-package && mv flotilla/*.deb old-package/; cp flotilla_*.deb flotilla/
       cp flotilla/haproxy.cfg .; sed -i 's/hard-stop-after .*/hard-stop-after 3s/' flotilla/haproxy.cfg`);
     await runLoop(shell, FINISH_UPGRADE);

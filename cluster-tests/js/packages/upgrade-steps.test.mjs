@@ -13,13 +13,8 @@ const [UPGRADE, DOWNGRADE, FINISH_UPGRADE] = blocks("second-month", "sh").slice(
 const EDIT = "sed -i 's/timeout server 90s/timeout server 120s/' flotilla/haproxy.cfg";
 const MERGE = `flotilla init; for file in $(find flotilla -maxdepth 1 -name '*.new'); do mv $file \${file%.new}; done; ${EDIT}`;
 
-/** For each flag of `init`, the number of workers before the upgrade, during it, and after it. */
-const WORKERS = {
-  "--app-on all": [3, 3, 3],
-  "--app-on 10.0.0.1": [1, 1, 1],
-  "--shared-state": [3, 1, 3],
-  "--backend rust": [0, 0, 0],
-};
+/** The number of workers for each flag of `init`. */
+const WORKERS = { "--app-on all": 3, "--app-on 10.0.0.1": 1, "--shared-state": 3, "--backend rust": 0 };
 
 const ready = (count) => Array(count).fill("is ready");
 
@@ -37,12 +32,12 @@ async function followSteps(t, flag) {
   if (!program || !hasSources(t, NEWEST_RELEASE)) return;
   const shell = openShell(t);
   const { paste, eventually } = shell;
-  const [before, during, after] = WORKERS[flag];
+  const count = WORKERS[flag];
   const old = NEWEST_RELEASE;
   const current = (await paste("flotilla --version")).trim().split(" ")[1];
 
   /** Waits for these versions of the nodes and of the workers, and for a status without problems. */
-  function untilRunning(nodes, count, worker) {
+  function untilRunning(nodes, worker) {
     const filter = `[(.members | sort_by(.name) | map(.version | split("+")[0])),
       (.workers | map(.version | split(" ")[-1])), .problems]`;
     const expected = JSON.stringify([nodes, Array(count).fill(worker), []]).replaceAll(/[[\].]/g, "\\$&");
@@ -60,7 +55,7 @@ async function followSteps(t, flag) {
   if (isRust) await paste("echo FLOTILLA_APPS=relay >> flotilla/secrets.env");
   else await addReleasedWorker(shell);
   await runLoop(shell, withProgram(program, INSTALL), ["is set up", "is set up", "is ready"]);
-  await untilRunning([old, old, old], before, old);
+  await untilRunning([old, old, old], old);
   const { feature_level: level } = await status(shell);
   const pushKey = (await paste("sed -n s/^FLOTILLA_PUSH__KEYS=//p flotilla/secrets.env")).trim();
   const { survive } = await watchClients(t, shell, 500, { pushKey, isRelay: isRust });
@@ -68,17 +63,17 @@ async function followSteps(t, flag) {
   await survive("the upgrade of two machines", async () => {
     await paste(MERGE);
     await runLoop(shell, upgrade.replace("flotilla/deploy", "$& 10.0.0.1 10.0.0.2"), ready(2));
-    await untilRunning([current, current, old], during, old);
+    await untilRunning([current, current, old], old);
   });
 
   await survive("the rollback before the last machine", async () => {
     await runLoop(shell, withProgram(program, DOWNGRADE));
-    await untilRunning([old, old, old], during, old);
+    await untilRunning([old, old, old], old);
   });
 
   await survive("the upgrade of all machines", async () => {
     await runLoop(shell, upgrade);
-    await untilRunning([current, current, current], during, old);
+    await untilRunning([current, current, current], old);
     assert.equal((await status(shell)).feature_level, level);
   });
 
@@ -86,10 +81,9 @@ async function followSteps(t, flag) {
     await runLoop(shell, FINISH_UPGRADE);
     if (!isRust) {
       await npmInstall(shell, "./flotilla-socket.io-*.tgz");
-      await runLoop(shell, ADD_APP + DEPLOY_APP, ready(after));
+      await runLoop(shell, ADD_APP + DEPLOY_APP, ready(count));
     }
-    await untilRunning([current, current, current], after, current);
-    assert.ok((await status(shell)).feature_level > level);
+    await untilRunning([current, current, current], current);
   });
 }
 

@@ -21,7 +21,7 @@ const NOBODY = "a room without members";
 export const isDroppable = (event) => typeof event === "string" && event.endsWith(" or nothing");
 
 /** A stopping worker has handed all its sockets over, so its disconnect without a room reaches nobody. */
-export function sparingOtherWorkers(call, { isStopping }) {
+function sparingOtherWorkers(call, { isStopping }) {
   if (!isStopping || call.method !== "disconnectSockets") return call;
   const hasRoom = call.chain.some(([name, rooms]) => (name === "to" || name === "in") && !isEmptyList(rooms));
   return hasRoom ? call : { ...call, chain: [["in", NOBODY]] };

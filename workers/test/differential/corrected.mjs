@@ -1,7 +1,5 @@
 // The wrong results of a release that the next version has corrected. Each has words of its line in the changelog.
 
-import { sparingOtherWorkers } from "./allowed.mjs";
-
 /** @import { Action } from "./plan.mjs" */
 /** @import { Observation } from "./player.mjs" */
 
@@ -15,14 +13,7 @@ import { sparingOtherWorkers } from "./allowed.mjs";
  */
 
 /** @type {Record<string, Correction>} */
-export const CORRECTED = {
-  disconnectAtShutdown: {
-    release: "0.1.11",
-    quote: "a worker disconnects all clients of the cluster after its stop signal",
-    onRelease: (action) =>
-      action.isStopping ? { ...action, calls: action.calls.map((call) => sparingOtherWorkers(call, action)) } : action,
-  },
-};
+export const CORRECTED = {};
 
 const correctionsOf = (release) => Object.values(CORRECTED).filter((correction) => correction.release === release);
 

@@ -2,7 +2,7 @@
 
 import { Cluster, path, until } from "../lib/cluster.mjs";
 import { startRedis } from "../lib/redis.mjs";
-import { RELEASED_COMPATIBILITY, programOf, unpackRelease } from "../lib/releases.mjs";
+import { programOf, unpackRelease } from "../lib/releases.mjs";
 import { App } from "./app.mjs";
 import { Barrier } from "./barrier.mjs";
 import { PLACES, isWorker } from "./setups.mjs";
@@ -70,8 +70,6 @@ export class System {
       ...(system === "moved" ? moved : { FLOTILLA_ADAPTER: "keep" }),
       FLOTILLA_PUSH_KEY: this.#cluster.key,
       FLOTILLA_WORKER_NAME: routing === "pinned" ? `worker-${place}` : `worker-${place}-${this.#handovers}`,
-      // An emitter of a release has no link on which it could learn the setting of the nodes.
-      ...(this.#packages !== path("") && { FLOTILLA_COMPATIBILITY: RELEASED_COMPATIBILITY }),
       PACKAGES: this.#packages,
       NODE_OPTIONS: `--require "${this.#packages}/node/register.js"`,
       PYTHONPATH: `${this.#packages}/python`,

@@ -10,7 +10,6 @@ import { text as readText } from "node:stream/consumers";
 import { setTimeout as delay } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { addressReserver } from "./ports.mjs";
-import { RELEASED_COMPATIBILITY } from "./releases.mjs";
 import { trackStart } from "./starts.mjs";
 import { until, within } from "./until.mjs";
 import { anonymousKiB } from "./usage.mjs";
@@ -34,7 +33,6 @@ export const FLOTILLA = process.env.FLOTILLA_BIN ?? newestBuild();
 const NOT_INHERITED = /^(FLOTILLA_|NODE_EXTRA_CA_CERTS$|PYTHONDONTWRITEBYTECODE$)/;
 const ENVIRONMENT = Object.fromEntries(Object.entries(process.env).filter(([name]) => !NOT_INHERITED.test(name)));
 export const PYTHON = path(".venv/bin/python");
-const RELEASED_PROGRAMS = path("../target/released/");
 const ANY_PORT = "127.0.0.1:0";
 const SHOWN_CHARS = 2000;
 
@@ -135,14 +133,12 @@ export class Process {
 /** One run of a node. `Cluster` and `Deployment` start all their nodes with it. */
 export class NodeProcess extends Process {
   /**
-   * The program of a release gets the `compatibility` with which it behaves like today's, unless `settings` has one.
    * @param {string} program
    * @param {Record<string, any>} settings
    * @param {{config?: string, env?: object}} [options] `config` is the path of a file with further settings
    */
   constructor(program, settings, { config, env } = {}) {
-    const defaults = program.startsWith(RELEASED_PROGRAMS) && { compatibility: RELEASED_COMPATIBILITY };
-    super(program, [...(config ? ["--config", config] : []), ...argumentsOf({ ...defaults, ...settings })], env);
+    super(program, [...(config ? ["--config", config] : []), ...argumentsOf(settings)], env);
     this.settings = settings;
   }
 

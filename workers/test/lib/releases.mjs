@@ -13,9 +13,6 @@ export const RELEASES = Object.fromEntries([...table.matchAll(/^"([\d.]+)" = "(\
 
 export const NEWEST_RELEASE = Object.keys(RELEASES).at(-1);
 
-/** The `compatibility` with which a node of the last release behaves like today's. */
-export const RELEASED_COMPATIBILITY = "0.1.9";
-
 function commitOf(release) {
   const commit = RELEASES[release] ?? release;
   if (!Object.values(RELEASES).includes(commit)) throw new Error(`${release} is not a release`);

@@ -8,12 +8,11 @@ import { test } from "node:test";
 import { connect } from "../lib/clients.mjs";
 import { Cluster, FLOTILLA, until, untilWorkers } from "../lib/cluster.mjs";
 import { startLoad } from "../lib/load.mjs";
-import { rawWorker } from "../lib/raw-worker.mjs";
 import { NEWEST_RELEASE, hasSources, releasedProgram, unpackRelease } from "../lib/releases.mjs";
 
 const [, CURRENT] = execFileSync(FLOTILLA, ["--version"], { encoding: "utf8" }).trim().split(" ");
 
-const ALLOWS_ROLLBACK = { "cluster.max_feature_level": 10 };
+const ALLOWS_ROLLBACK = { "cluster.max_feature_level": 11 };
 
 /** A cluster without nodes that ends with the test `t`, and the release's folder `workers`. */
 function prepare(t, programs) {
@@ -118,32 +117,21 @@ for (const app of ["counter.js", "counter.py"]) {
     });
   }
 
-  test(`${app}: a released worker behaves like 0.1.9 at a current node, without any setting`, async (t) => {
-    if (!hasSources(t, NEWEST_RELEASE)) return;
-    const { cluster, released } = prepare(t);
-    await cluster.start(1);
-    const worker = await startReleasedWorker(cluster, released, app, cluster.nodes);
-    const named = () => /with compatibility (\S+)/.exec(worker.output)?.[1];
-    await worker.until("the line of the first link", named);
-    assert.equal(named(), "0.1.9");
+  test(`${app}: a worker links to a node of the other version without a warning`, async (t) => {
+    const program = releasedProgram(t, NEWEST_RELEASE);
+    if (!program || !hasSources(t, NEWEST_RELEASE)) return;
+    const { cluster, released } = prepare(t, [program, FLOTILLA]);
+    const [releasedNode, currentNode] = (await cluster.start(2)).nodes;
+    const workers = [
+      await startReleasedWorker(cluster, released, app, [currentNode]),
+      await cluster.worker(app, [releasedNode]),
+    ];
+    for (const worker of workers) {
+      assert.equal(await worker.stop("SIGTERM"), 0, worker.output);
+      assert.doesNotMatch(worker.output, /warning|behaves like/i);
+    }
   });
 }
-
-test("a link from before the upgrade of the last node is told to number its calls", async (t) => {
-  const program = releasedProgram(t, NEWEST_RELEASE);
-  if (!program || !hasSources(t, NEWEST_RELEASE)) return;
-  const { cluster } = prepare(t, [program, FLOTILLA, FLOTILLA]);
-  const [last, own] = (await cluster.start(3)).nodes;
-  const worker = await rawWorker(t, cluster, own, { calls: { process: "ann", link: 1, sent: 0 } });
-  assert.equal(worker.welcome.settled, undefined);
-  assert.equal(await last.stop("SIGTERM"), 0, last.output);
-  await cluster.resume(last, {}, { program: FLOTILLA });
-  await worker.take("settled", 0);
-  worker.send(1, ["emit", "/", [], [], ["tick"], 0, 0, 0, 0]);
-  await worker.take("settled", 1);
-  const next = await rawWorker(t, cluster, own, { calls: { process: "ann", link: 2, sent: 1 } });
-  assert.equal(next.welcome.settled, 1);
-});
 
 test("the chat of the last release runs on the current package, and survives a deployment", async (t) => {
   if (!hasSources(t, NEWEST_RELEASE)) return;
