@@ -6,7 +6,7 @@ from concurrent.futures import Future
 from contextvars import Context, copy_context
 from typing import Any, NamedTuple, Protocol
 
-from flotilla_worker.codec import arguments, decode, encode
+from flotilla_worker.codec import arguments
 from flotilla_worker.confirmations import TIMEOUT, Confirmation, Confirmations, Write
 from flotilla_worker.guests import guests_of
 from flotilla_worker.life import CONNECTING, GONE, LOST, SERVED, Cause, Effect, Fate, Phase, fate
@@ -32,7 +32,7 @@ from .middleware import Replay
 from .private_keys import PrivateKeys
 from .proxy import ClientPort
 from .registry import Registry
-from .serializers import check_serializer, json_module
+from .serializers import check_serializer, decode_arguments, encode_arguments
 from .sessions import Session
 from .settings import keeps_adapter, log, reconnects_at_handover, session_keys, skips_middleware
 from .settings_check import SettingsCheck
@@ -227,10 +227,10 @@ class Bridge:
                 self._dispatcher.outbox.send("server_emit", "/", [event], self._ask(callback))
 
     def encode(self, args: tuple[object, ...]) -> Payload:
-        return encode(args, json_module(self.server.packet_class))
+        return encode_arguments(self.server.packet_class, args)
 
     def decode(self, data: Any) -> Any:
-        return decode(data, json_module(self.server.packet_class))
+        return decode_arguments(self.server.packet_class, data)
 
     def _filtered(self, frame: Payload, namespace: str, session: Filter | None) -> Payload:
         if session is None:

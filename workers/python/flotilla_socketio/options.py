@@ -120,7 +120,7 @@ def option_warnings(options: Options) -> list[str]:
 
 def max_attachments(packet_class: Any) -> float:
     """How many binary values a client's packet may have. Old versions have no limit, and neither has msgpack."""
-    if not packet_class.uses_binary_events:
+    if msgpack_base(packet_class):
         return float("inf")
     allows_binary = getattr(packet_class, "allow_binary_packets", True)
     return getattr(packet_class, "max_binary_attachment_count", float("inf")) if allows_binary else 0

@@ -14,7 +14,8 @@ def arguments(data: object) -> tuple[object, ...]:
     return data if isinstance(data, tuple) else () if data is None else (data,)
 
 
-def encode(args: Sequence[object], module: Any) -> Payload:
+def encode(args: Sequence[object], module: Any, has_attachments: bool = True) -> Payload:
+    """Without `has_attachments`, the module gets the bytes too."""
     module = module or json
     if module is json or getattr(module, "__name__", "") == DEFAULT_MODULE:
         try:
@@ -22,7 +23,7 @@ def encode(args: Sequence[object], module: Any) -> Payload:
         except JSON_ERRORS:
             pass
     attachments: list[bytes] = []
-    text = module.dumps(detach(args, attachments), separators=(",", ":"))
+    text = module.dumps(detach(args, attachments) if has_attachments else list(args), separators=(",", ":"))
     if isinstance(text, bytes):
         text = text.decode()
     # Python writes these words although JSON has none of them. A node would end the link.

@@ -21,6 +21,19 @@ def loads(text):
 class Hiding(socketio.packet.Packet):
     def __init__(self, packet_type=2, data=None, **options):
         super().__init__(packet_type, json.loads(dumps(data)), **options)
+class Scanless(socketio.packet.Packet):
+    uses_binary_events = False
+    @classmethod
+    def reconstruct_binary(cls, data, attachments):
+        return super().reconstruct_binary(data, [list(attachment) for attachment in attachments])
+class Selective(socketio.packet.Packet):
+    @classmethod
+    def data_is_binary(cls, data):
+        return isinstance(data, list) and data[:1] == ["file"]
+class Writing(socketio.packet.Packet):
+    @classmethod
+    def deconstruct_binary(cls, data):
+        return data, []
 sio = socketio.AsyncServer(async_mode="asgi", ${options})
 @sio.event
 def connect(sid, environ, auth):
@@ -28,6 +41,8 @@ def connect(sid, environ, auth):
         raise socketio.exceptions.ConnectionRefusedError("banned", USER)
 sio.on("get_user", lambda sid: USER)
 sio.on("day", lambda sid: (datetime.date(2020, 1, 2), USER))
+sio.on("echo", lambda sid, *args: args)
+sio.on("bytes", lambda sid, name: (name, b"\\x01\\x02"))
 uvicorn.run(socketio.ASGIApp(sio), port=0)`;
 
 const command = (options) => [
@@ -49,6 +64,28 @@ describe("a Python server", { concurrency: 2 }, () => {
     }
   });
 
+  const WITH_HEX =
+    "json=types.SimpleNamespace(dumps=lambda it, **_: json.dumps(it, default=bytes.hex), loads=json.loads)";
+  const BYTES = Buffer.from([1, 2]);
+  for (const [serializer, echoed, file] of [
+    ["Scanless", [1, 2], "0102"],
+    ["Selective", "0102", BYTES],
+  ]) {
+    test(`lets the packet class ${serializer} find and restore bytes, as python-socketio does`, async (t) => {
+      const options = `serializer=${serializer}, ${WITH_HEX}`;
+      const control = launch(t, ["python", "-c", program(options)]);
+      const cluster = await startCluster(t, 1);
+      await launch(t, command(options), {}, cluster).says(/linked to the node/);
+      for (const url of [await control.url(), cluster.nodes[0].url]) {
+        const client = await connect(t, url);
+        const secondValue = (name) =>
+          within("an ack", new Promise((resolve) => client.emit("bytes", name, (_name, value) => resolve(value))));
+        assert.deepEqual(await ask(client, "echo", { update: BYTES }), { update: echoed });
+        assert.deepEqual([await secondValue("file"), await secondValue("text")], [file, "0102"]);
+      }
+    });
+  }
+
   const WITH_DEFAULT = "serializer=MsgPackPacket.configure(dumps_default=str)";
   for (const [options, event, expected] of [
     [WITH_DEFAULT, "day", ["2020-01-02", { name: "ann", hash: "secret" }]],
@@ -67,6 +104,7 @@ describe("a Python server", { concurrency: 2 }, () => {
 
   for (const [options, message] of [
     ["serializer=Hiding", /serializer Hiding has its own __init__.*option json/],
+    ["serializer=Writing", /has its own deconstruct_binary/],
     ["serializer=MsgPackPacket.configure(ext_hook=print)", /has its own ext_hook/],
     ["json=types.SimpleNamespace(dumps=lambda value, **_: repr(value), loads=loads)", /does not write JSON/],
   ]) {
