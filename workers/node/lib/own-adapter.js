@@ -25,7 +25,7 @@ function checkAdapter(adapter) {
     if (!method || isOfPackage(type)) continue;
     throw new Error(
       `The adapter ${type.name} has its own ${method}(), which cannot run, because the nodes choose the recipients. ` +
-        "Clients would get the packets that it holds back. Remove the adapter, and move that code to your emits and joins",
+        "Remove the adapter, and move that code to your emits and joins",
     );
   }
 }

@@ -13,8 +13,8 @@ CALLS = ("emit", "enter_room", "leave_room", "close_room", "disconnect")
 # Not `_handle_emit`: applications override it to skip the messages for rooms without members in their process.
 CHOOSING_METHODS = ("emit", "enter_room", "basic_enter_room", "get_participants")
 OWN_MANAGER = (
-    "The manager %s has its own %s, which cannot run, because the nodes choose the recipients. Clients would get the "
-    "packets that it holds back. Remove the method, and move that code to your emits and joins"
+    "The manager %s has its own %s, which cannot run, because the nodes choose the recipients and never call it. "
+    "Remove the method, and move that code to your emits and joins"
 )
 
 
