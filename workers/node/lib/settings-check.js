@@ -58,6 +58,8 @@ class SettingsCheck {
 
   /** Whether `flotilla try` may be restarting its nodes with this worker's options. */
   get expectsRestart() {
+    // Another process of the application can cause the restart before this one has reached a node.
+    if (process.env.FLOTILLA_TRY_FOLDER) this.#restartEndsAt ||= performance.now() + RESTART_MS;
     return this.isDue && performance.now() < this.#restartEndsAt;
   }
 

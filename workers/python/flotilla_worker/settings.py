@@ -258,6 +258,9 @@ class Nodes:
         is_lasting = len(self._refusing) == self._count or close_code(error) == OTHER_APPLICATION
         if is_lasting and not self._was_linked:
             raise ConfigurationError(fault) from None
+        # Another process of the application can cause the restart before this one has reached a node.
+        if not self._was_linked and not self._restart_ends_at and os.environ.get("FLOTILLA_TRY_FOLDER"):
+            self._restart_ends_at = time.monotonic() + RESTART_WAIT
         if not fault and time.monotonic() < self._restart_ends_at:
             return PROBE_PAUSE
         self._failures += 1
