@@ -37,6 +37,7 @@ SCRIPTS = {
     "deploy/dist.sh": "",
     "cluster-tests/deploy/vm/prepare.sh": "",
     "cluster-tests/deploy/vm/with-guest.sh": 'shift; exec "$@"',
+    "cluster-tests/js/frameworks/prepare.sh": "",
     "cluster-tests/js/images/build.sh": "",
     "cluster-tests/js/systems/prepare.sh": "",
     "cluster-tests/js/toolchains/prepare.sh": "",

@@ -158,6 +158,9 @@ function findDifferences(options, namespaces, settings) {
   };
   for (const [option, value] of givenEntries(options)) {
     if (!Object.hasOwn(SETTINGS, option)) continue;
+    // Workers run a function for the origin, and only polling would also need the headers of the nodes.
+    const hasPolling = options.transports?.includes("polling") !== false;
+    if (option === "cors" && !hasPolling && typeof (value.origin ?? value) === "function") continue;
     const [key, fallback, convert] = SETTINGS[option];
     if (value !== settings[key]) compare(option, key, (remark) => convert(value, remark), settings[key] ?? fallback);
   }
@@ -198,10 +201,16 @@ function blockOf(differences) {
  */
 const hasRecovery = (settings) => Object.keys(settings).some((key) => /(^|\.)recovery$/.test(key) && settings[key]);
 
+/**
+ * Whether this is the server class of the package `ws`, which is the default of `wsEngine`. Frameworks pass their own copy.
+ * @param {any} value
+ */
+const isWsServer = (value) => value.name === "WebSocketServer" && Object.getPrototypeOf(value).name === "EventEmitter";
+
 /** @param {Table} options of Socket.IO */
 function warnOfIgnoredOptions(options) {
   for (const [option, fix] of Object.entries(IGNORED_OPTIONS))
-    if (options[option]) warnOfIgnored(`The option ${option}`, fix);
+    if (options[option] && !isWsServer(options[option])) warnOfIgnored(`The option ${option}`, fix);
 }
 
 module.exports = { WORKER_TIMEOUT, blockOf, findDifferences, hasRecovery, warnOfIgnoredOptions };
