@@ -662,6 +662,7 @@ class Dispatcher {
     const patience = takeover.mayHaveOldData ? Math.max(drainTimeout, PASS_ON_WAIT_MS) : PASS_ON_WAIT_MS;
     if (this.worker.isStopped && !takeover.isAwaited) await this.#until(() => standby.openRequests === 0, patience);
     cutHandlers.note(this.handles.values());
+    this.worker.closeHttpServer?.();
     cutHandlers.report();
   }
 
@@ -680,11 +681,15 @@ class Dispatcher {
    * Closes each connection at a moment when it waits for nothing. The worker does not drain meanwhile: the nodes would
    * keep new events for the next worker, which cannot handle them. A client that never pauses waits only for its events
    * from before the stop.
+   *
+   * `io.close()` without a stop signal has the order of npm's server instead: the HTTP server closes and all sockets
+   * end before any client notices. Events that are still on their way are then dropped, as they are there.
    * @param {CutHandlers} cutHandlers
    */
   async #closeConnections(cutHandlers) {
     const { drainTimeout } = this.worker.options;
     const open = new Set(this.#connections.values());
+    const closeHttpServer = this.worker.isExiting ? undefined : this.worker.closeHttpServer;
     /** @param {Connection} connection */
     const close = (connection) => {
       for (const handle of connection.handles) handle.saveData();
@@ -699,12 +704,23 @@ class Dispatcher {
         now - this.stoppedAt < QUIET_MS
           ? (handle) => now - handle.lastUnackedAt < QUIET_MS || handle.isBusy(now - drainTimeout)
           : (handle) => handle.hasEarlyWork(now - drainTimeout);
-      for (const connection of open) if (![...connection.handles].some(waits)) close(connection);
+      const isIdle = (/** @type {Connection} */ connection) => ![...connection.handles].some(waits);
+      if (closeHttpServer) return open.values().every(isIdle);
+      for (const connection of open) if (isIdle(connection)) close(connection);
       return open.size === 0;
     }, drainTimeout);
+    closeHttpServer?.();
     open.forEach(close);
+    if (closeHttpServer) this.#endAdmittedSockets();
     // The node sends the events that it has read, and then `closed`. After `drain`, it would keep them.
     await this.#until(() => this.#connections.size === 0, RELEASE_WAIT_MS);
+  }
+
+  /** The other sockets end with their connections, because a refusal would keep their clients from reconnecting. */
+  #endAdmittedSockets() {
+    const guard = guarded(false);
+    for (const handle of this.handles.values())
+      if (handle.hasVerdict) guard(() => end(handle, Cause.DISCONNECTED, { reason: handle.connection.closeReason }));
   }
 
   /**

@@ -1,5 +1,5 @@
 // Lets a handover wait for the handlers of NestJS. It calls them through rxjs, so no listener returns their promises.
-// Also reports their errors, which NestJS catches.
+// Also reports their errors, which NestJS catches, and keeps a worker from linking until the startup hooks have finished.
 "use strict";
 
 const { createRequire } = require("node:module");
@@ -10,6 +10,7 @@ const { handleOf } = require("./socket");
 const { warnOnce } = require("./warnings");
 
 /** @import { SocketHandle } from "./handle" */
+/** @import { Worker } from "./worker" */
 
 const ADAPTER_FILE = /[\\/]@nestjs[\\/]platform-socket\.io[\\/]adapters[\\/]io-adapter\.js$/;
 const CONTROLLER_FILE = /[\\/]@nestjs[\\/]websockets[\\/]web-sockets-controller\.js$/;
@@ -20,10 +21,13 @@ const RESPONSE_CLASSES = ["WsException", "HttpException"];
 
 /** @type {WeakSet<object>} */
 const hooked = new WeakSet();
+/** @type {WeakMap<object, Worker>} */
+const workersByServer = new WeakMap();
 
 /** `require.cache` lacks ES modules, of which NestJS consists from version 12 on. */
 function callingFiles() {
-  const names = getCallSites(50, { sourceMap: false }).map((site) => site.scriptName);
+  // On Deno, the frame of a built-in function has no script name.
+  const names = getCallSites(50, { sourceMap: false }).map((site) => site.scriptName ?? "");
   return names.map((name) => (name.startsWith("file:") ? fileURLToPath(name) : name));
 }
 
@@ -86,6 +90,22 @@ function hookController(controller) {
       return subscribe.call(this, isHook ? followed : { [hook]: followed }, ...rest);
     };
   }
+}
+
+/**
+ * A gateway with its own port listens before the startup hooks run, and NestJS 12 disconnects its clients until they
+ * have finished. A worker that linked so early would look ready, and would get the clients of other workers.
+ * @param {any} controller
+ */
+function hookStartup(controller) {
+  const { subscribeEvents } = controller;
+  /** @type {(gateway: unknown, handlers: unknown, host: any, ...rest: unknown[]) => void} */
+  controller.subscribeEvents = function (gateway, handlers, host, ...rest) {
+    // `host.server` is a namespace if the gateway has one.
+    const worker = workersByServer.get(host.server?.server ?? host.server);
+    if (worker) worker.isApplicationReady = this.isAcceptingClients;
+    return subscribeEvents.call(this, gateway, handlers, host, ...rest);
+  };
 }
 
 /**
@@ -174,8 +194,13 @@ function hookErrors(proxy, baseFilter) {
   };
 }
 
-/** Does nothing unless the application has loaded NestJS. Call it from the constructor of a server. */
-function watchNestHandlers() {
+/**
+ * Has no effect unless the application has loaded NestJS. Call it from the constructor of a server.
+ * @param {object} server
+ * @param {Worker} worker
+ */
+function watchNest(server, worker) {
+  workersByServer.set(server, worker);
   for (const file of new Set([...Object.keys(require.cache ?? {}), ...callingFiles()])) {
     if (!ADAPTER_FILE.test(file) && !CONTROLLER_FILE.test(file)) continue;
     try {
@@ -188,6 +213,7 @@ function watchNestHandlers() {
       else {
         hookController(prototype);
         hookConnectionErrors(prototype);
+        hookStartup(prototype);
         const { BaseWsExceptionFilter } = load("./exceptions/base-ws-exception-filter.js");
         hookErrors(load("./context/ws-proxy.js").WsProxy.prototype, BaseWsExceptionFilter.prototype);
       }
@@ -197,4 +223,4 @@ function watchNestHandlers() {
   }
 }
 
-module.exports = { watchNestHandlers };
+module.exports = { watchNest };

@@ -20,6 +20,10 @@ class Questions {
   #last = 0;
   #holdsProcess = false;
 
+  get size() {
+    return this.#open.size;
+  }
+
   /** A lingering link lets the process end, so the questions with a timeout must keep it alive for their answers. */
   holdProcess() {
     this.#holdsProcess = true;

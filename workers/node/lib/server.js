@@ -10,7 +10,7 @@ const { Connection, identityParser } = require("./engine");
 const { notePackage, noteServer, noteStart } = require("./idle-process");
 const { KeptAdapter } = require("./kept-adapter");
 const { addLocalSessions } = require("./local-sessions");
-const { watchNestHandlers } = require("./nestjs");
+const { watchNest } = require("./nestjs");
 const official = require("./official");
 const { warnOfOldEmitter } = require("./old-senders");
 const { isChosenServer, readOptions, role } = require("./options");
@@ -59,6 +59,9 @@ class Server extends official.Server {
   #isStartedByCall = false;
   /** Such a request may have ended by the time the server listens. */
   #mayBeAttachedByRequest = false;
+  /** @type {Promise<void> | undefined} the handover, while `close` waits for it */
+  #stopping;
+  #closeCount = 0;
 
   /**
    * @param {any} [target] an HTTP server, a port, or the options
@@ -80,7 +83,7 @@ class Server extends official.Server {
       worker.engine.opts = worker.givenOptions = common;
       this.eio = worker.engine;
       this.bind(worker.engine);
-      watchNestHandlers();
+      watchNest(this, worker);
       if (common.adapter) this.adapter(common.adapter);
     } else addLocalSessions(/** @type {any} */ (this));
     if (target || target === 0) this.attach(target);
@@ -200,6 +203,7 @@ class Server extends official.Server {
 
   start() {
     this.#isStartedByCall = true;
+    if (this.#worker) this.#worker.isApplicationReady = undefined;
     return this.#start("it has called io.start()");
   }
 
@@ -222,10 +226,17 @@ class Server extends official.Server {
     }
   }
 
-  /** @param {string} why */
+  /**
+   * @param {string} why
+   * @returns {Promise<void>}
+   */
   #start(why) {
     const worker = this.#worker;
     if (!worker || role() === "job") return Promise.resolve();
+    // The application can listen again as soon as its port is free, which is before the handover has ended.
+    const closeCount = this.#closeCount;
+    if (this.#stopping)
+      return this.#stopping.then(() => (closeCount === this.#closeCount ? this.#start(why) : undefined));
     noteStart(why);
     Object.keys(require.cache ?? {}).forEach(warnOfOldEmitter);
     const hidesContext = this.#mayBeAttachedByRequest || mayBeInRequest(this.httpServer);
@@ -234,11 +245,32 @@ class Server extends official.Server {
 
   /** @param {(error?: Error) => void} [callback] */
   async close(callback) {
-    if (this.#worker) await this.#worker.stop();
-    this.#worker?.proxy.close();
     /** @type {Error | undefined} npm's server has no engine until it is attached, and cannot close without one */
-    const error = this.engine && (await new Promise((resolve) => super.close(resolve)));
+    const error = this.#worker
+      ? await this.#closeWorker(this.#worker)
+      : this.engine && (await new Promise((resolve) => super.close(resolve)));
     callback?.(error);
+  }
+
+  /**
+   * Replaces the `close` of npm's server, because the HTTP server must close in the middle of the handover: it has
+   * to pass on the acks of running handlers, but its port must be free when a client sees its disconnect.
+   * @param {Worker} worker
+   * @returns {Promise<Error | undefined>} the error of the HTTP server
+   */
+  async #closeWorker(worker) {
+    const { httpServer } = this;
+    /** @type {Promise<Error | undefined> | undefined} */
+    let httpClosed;
+    const closeHttpServer = () => (httpClosed ??= httpServer && new Promise((resolve) => httpServer.close(resolve)));
+    worker.closeHttpServer ??= closeHttpServer;
+    this.#closeCount += 1;
+    await (this.#stopping = worker.stop());
+    this.#stopping = undefined;
+    worker.closeHttpServer = undefined;
+    worker.proxy.close();
+    await Promise.allSettled([...this._nsps.values()].map(async (namespace) => namespace.adapter.close()));
+    return closeHttpServer();
   }
 }
 

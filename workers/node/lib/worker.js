@@ -49,6 +49,8 @@ const PROGRAM_FIX = `${OWN_CLUSTER}. Only if it is the same server with another 
 const APPLICATION_FIX = `${OWN_CLUSTER}. Only if it is the same server under another name, set FLOTILLA_APPLICATION (or the option flotilla.application) to the name that the other workers have`;
 /** How often a worker dials while `flotilla try` restarts its nodes. */
 const RESTART_REDIAL_MS = 200;
+/** How often a worker checks whether the startup hooks of its application have finished. */
+const READY_CHECK_MS = 20;
 /** An application may listen before it has connected to Redis. */
 const ADAPTER_WAIT_MS = 10_000;
 const NO_ADAPTER =
@@ -115,6 +117,10 @@ class Worker {
   server;
   /** @type {(why: string) => unknown} set by the server. A refusal ends the process */
   startByItself = () => undefined;
+  /** @type {(() => boolean) | undefined} set for a framework that listens before its startup hooks have finished */
+  isApplicationReady;
+  /** @type {(() => unknown) | undefined} set during `io.close()`. It can be called more than once */
+  closeHttpServer;
   /** @type {Record<string, any>} the options of Socket.IO that the application has passed */
   givenOptions = {};
   /** Whether `stop` was called after the last `start`. */
@@ -266,6 +272,9 @@ class Worker {
     clearReadyFile();
     const lastAnswer = this.jobCalls.noteStart();
     if (lastAnswer) await lastAnswer;
+    // A startup hook that waits for the cluster would never finish without a link.
+    const waitsForCluster = () => this.fetches.size > 0 || this.questions.size > 0;
+    while (this.isApplicationReady?.() === false && !waitsForCluster() && !signal.aborted) await delay(READY_CHECK_MS);
     for (let waited = 0; keepsAdapter && !this.oldAdapter && !signal.aborted; waited += 50) {
       if (waited >= ADAPTER_WAIT_MS) throw new Error(NO_ADAPTER);
       await delay(50);

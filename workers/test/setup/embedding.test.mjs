@@ -6,7 +6,7 @@ import { after, before, test } from "node:test";
 import { Server } from "@flotilla/socket.io";
 import { Server as Engine } from "engine.io";
 import { ask, connect, next } from "../lib/clients.mjs";
-import { Cluster, path, within } from "../lib/cluster.mjs";
+import { Cluster, Process, path, within } from "../lib/cluster.mjs";
 import { serve } from "../lib/servers.mjs";
 
 const cluster = new Cluster();
@@ -20,6 +20,14 @@ function createServer(t) {
   t.after(() => io.close());
   return io;
 }
+
+test("a server can be created below a frame without a script name, which Deno reports for built-in functions", async () => {
+  const program = `
+    require("node:util").getCallSites = () => [{ scriptName: null }];
+    new (require("@flotilla/socket.io").Server)({ flotilla: { url: "${cluster.nodes[0].workersUrl}" } });`;
+  const running = new Process(process.execPath, ["-e", program], {}, { cwd: path(".") });
+  assert.equal(await within("the exit", running.ended), 0, running.output);
+});
 
 test("a refused worker exits although a listener takes unhandled rejections, unless it calls start", async () => {
   const spawn = (env) => cluster.spawn(path("test/apps/reporting.js"), undefined, { FLOTILLA_KEY: "wrong", ...env });

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ask, next, open } from "../lib/clients.mjs";
+import { ask, connect, next, open } from "../lib/clients.mjs";
 import { path, startCluster, until, within } from "../lib/cluster.mjs";
 
 const FEATHERS_SERVICES = { login: "logins", note: "notes" };
@@ -30,6 +30,29 @@ const FRAMEWORKS = {
     callSlowly: (client, data) => client.emit("note", data),
   },
 };
+
+test("a NestJS gateway with its own port gets no clients until the startup hooks have finished", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const [node] = cluster.nodes;
+  const start = async (env) => {
+    const port = (await cluster.reserve()).split(":").at(-1);
+    const preload = `--require "${path("node/register.js")}"`;
+    return cluster.spawn(path("test/apps/nest/startup.js"), [node], { NODE_OPTIONS: preload, PORT: port, ...env });
+  };
+  const starting = await start();
+  await starting.until("its port", () => starting.output.includes("becomes a worker"));
+  // This worker starts later, so the first one would have linked by now. Its own hook needs a link.
+  const fetching = await start({ FETCHES: "1" });
+  await fetching.until("the end of its hooks", () => /^ready$/m.test(fetching.output));
+  assert.equal(await node.metric("flotilla_workers"), 1);
+  assert.equal(await ask(await connect(t, node.url), "who"), fetching.pid);
+
+  await fetching.stop("SIGTERM");
+  starting.child.kill("SIGUSR2");
+  await starting.until("its link", () => starting.output.includes("linked to"));
+  assert.equal(await ask(await connect(t, node.url), "who"), starting.pid);
+  assert.doesNotMatch(starting.output + fetching.output, /Warning/);
+});
 
 for (const [framework, { app, preload, exit, call, callSlowly }] of Object.entries(FRAMEWORKS)) {
   test(`${framework}: clients log in again after each deployment, and miss no broadcast`, async (t) => {
