@@ -53,6 +53,7 @@ pub mod random {
 }
 
 pub mod socketio {
+    pub use crate::protocol::socketio::PacketLimits;
     pub use crate::protocol::socketio::client::client_limits::Limits;
     pub use crate::protocol::socketio::client::message_decoding::Received;
     pub use crate::protocol::socketio::client::{Client, Output};

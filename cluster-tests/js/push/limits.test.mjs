@@ -25,7 +25,7 @@ test("the default log names the limit that a client's packet has exceeded", asyn
   const [node] = await start(t, 1);
   const auth = { token: await tokenFor(node, { sub: "7" }) };
   for (const [value, limit] of [
-    [Array.from({ length: 11 }, () => Buffer.from("x")), "10 attachments"],
+    [Array.from({ length: 11 }, () => Buffer.from("x")), "socketio.max_attachments"],
     [JSON.parse("[".repeat(127) + "]".repeat(127)), "127 levels"],
   ]) {
     for (const transport of ["websocket", "polling"]) {

@@ -8,7 +8,9 @@ use bytestring::ByteString;
 use flotilla::apps::api::{Query, QueryLimits, Work};
 use flotilla::internals::engineio::v3::{self, Form, Piece};
 use flotilla::internals::engineio::{self, Message, Packet as EnginePacket, Revision};
-use flotilla::internals::socketio::{self as codec, Client, Header, Kind, Limits, Output};
+use flotilla::internals::socketio::{
+    self as codec, Client, Header, Kind, Limits, Output, PacketLimits,
+};
 use flotilla::socketio::{self, Msgpack, OutgoingPacket, Packet, Parser, Payload};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -43,10 +45,7 @@ pub fn socketio(input: &[u8]) {
     Header { kind, attachments, namespace: &body.namespace, id: body.id }.write(&mut written);
     written.extend_from_slice(body.json().as_bytes());
     let written = ByteString::try_from(written).expect("a packet is text");
-    // An event without a payload gets one when it is written, and is refused then.
-    if body.json() != "[]" {
-        assert_eq!(codec::parse(&written, 10), parsed, "{written:?}");
-    }
+    assert_eq!(codec::parse(&written, 10), parsed, "{written:?}");
     payload(body.json(), attachments);
 }
 
@@ -192,8 +191,12 @@ fn follow(output: Output, connected: &mut BTreeMap<String, bool>) -> bool {
         Output::Event { namespace, payload, .. } => {
             assert_eq!(connected.get(&*namespace), Some(&true));
             assert!(payload.event_name().is_some());
+            within_limits(&payload);
         }
-        Output::Ack { namespace, .. } => assert_eq!(connected.get(&*namespace), Some(&true)),
+        Output::Ack { namespace, payload, .. } => {
+            assert_eq!(connected.get(&*namespace), Some(&true));
+            within_limits(&payload);
+        }
         Output::Disconnect { namespace } => {
             assert_eq!(connected.remove(&*namespace), Some(true));
         }
@@ -203,6 +206,31 @@ fn follow(output: Output, connected: &mut BTreeMap<String, bool>) -> bool {
         }
     }
     false
+}
+
+/// The official parser would accept a packet that the client core has passed on.
+fn within_limits(payload: &Payload) {
+    let limits = PacketLimits::default();
+    assert!(payload.elements().count() <= limits.max_elements.into());
+    if !payload.attachments.is_empty()
+        && let Ok(value) = serde_json::from_str(&payload.json)
+    {
+        assert!(binary_depth(&value) <= Some(limits.max_depth), "{}", payload.json);
+    }
+}
+
+/// The depth of the deepest value that the official parser visits. `None` for a falsy value.
+fn binary_depth(value: &Value) -> Option<u16> {
+    let deepest_child = match value {
+        Value::Null | Value::Bool(false) => return None,
+        _ if value == "" || value.as_f64() == Some(0.0) => return None,
+        Value::Array(elements) => elements.iter().filter_map(binary_depth).max(),
+        Value::Object(fields) if value["_placeholder"] != true => {
+            fields.values().filter_map(binary_depth).max()
+        }
+        _ => None,
+    };
+    Some(deepest_child.map_or(0, |depth| depth + 1))
 }
 
 /// A message is read as MessagePack without panic; what was read is a valid payload, is written,

@@ -34,7 +34,7 @@ use super::unconfirmed_packets::UnconfirmedPackets;
 use crate::adapter::peers::{
     Broadcast, Inbound, Message, Peers, SendError, ack_with_socket, split_ack,
 };
-use crate::protocol::socketio::Payload;
+use crate::protocol::socketio::{PacketLimits, Payload};
 use crate::raft::{Raft, UnhandledBatches};
 use crate::state::{FeatureLevel, Namespace, NodeId, PresenceRooms, SessionFilter, State, Target};
 use crate::util::fairness::step_size;
@@ -47,6 +47,7 @@ use crate::util::metrics::waits::HandlerWaits;
 #[derive(Default)]
 pub struct AdapterSettings {
     pub(crate) encoder: Encoder,
+    pub(crate) packet_limits: PacketLimits,
     pub(crate) presence_rooms: PresenceRooms,
     /// The setting `metrics.events`.
     pub(crate) listed_events: Vec<String>,
@@ -79,6 +80,7 @@ pub struct Cluster {
     /// The number of the last marker from each peer.
     pub(super) arrived_markers: watch::Sender<BTreeMap<NodeId, u64>>,
     encoder: Encoder,
+    packet_limits: PacketLimits,
     tasks: TaskTracker,
     /// The handlers and the middleware of the application that wait for something.
     pub(crate) handlers: TaskTracker,
@@ -124,6 +126,7 @@ impl Cluster {
             lags: Mutex::default(),
             arrived_markers: watch::Sender::default(),
             encoder: settings.encoder,
+            packet_limits: settings.packet_limits,
             tasks,
             handlers: TaskTracker::new(),
             shutdown,
@@ -303,6 +306,11 @@ impl Cluster {
     /// Encodes packets with the parser of this server.
     pub(crate) fn encoder(&self) -> &Encoder {
         &self.encoder
+    }
+
+    /// The limits that the settings of this node put on a packet.
+    pub(crate) fn packet_limits(&self) -> PacketLimits {
+        self.packet_limits
     }
 
     /// Handles messages of other nodes until their queue closes.

@@ -44,6 +44,7 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer};
 
 use crate::adapter::OutboxLimits;
+use crate::protocol::socketio::{PacketLimits, ParserLimits};
 use crate::transport::KEEP_ALIVE;
 
 pub use crate::adapter::{DeliveryMode, OutboxPolicy, RecoveryConfig};
@@ -250,6 +251,26 @@ pub struct SocketioConfig {
     /// The `dist` directory of the npm package `socket.io-client`. By default, the node serves the
     /// client that the build has put into the program.
     pub client_dir: Option<PathBuf>,
+    /// The most binary values in a packet of the default parser, from or to a client.
+    pub max_attachments: u32,
+    /// The most elements in an event or ack: its arguments, an event's name, and the offset of
+    /// recovery.
+    pub max_elements: u32,
+    /// The most levels of nesting in a packet with binary values.
+    pub max_depth: u32,
+}
+
+impl SocketioConfig {
+    /// Other parsers have no separate attachments, so their clients do not limit them.
+    pub(crate) fn packet_limits(&self) -> PacketLimits {
+        let is_default = self.parser == ParserChoice::Default;
+        let unlimited = PacketLimits { max_attachments: u16::MAX, ..PacketLimits::OFFICIAL };
+        unlimited.replaced_by(ParserLimits {
+            max_attachments: is_default.then_some(self.max_attachments),
+            max_elements: Some(self.max_elements),
+            max_depth: Some(self.max_depth),
+        })
+    }
 }
 
 impl Default for SocketioConfig {
@@ -260,6 +281,9 @@ impl Default for SocketioConfig {
             parser: ParserChoice::Default,
             serve_client: true,
             client_dir: None,
+            max_attachments: PacketLimits::OFFICIAL.max_attachments.into(),
+            max_elements: PacketLimits::OFFICIAL.max_elements.into(),
+            max_depth: PacketLimits::OFFICIAL.max_depth.into(),
         }
     }
 }

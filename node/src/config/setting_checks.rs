@@ -4,8 +4,9 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use super::ConfigError;
-use super::{AdminToken, App, Config, NamespaceConfig, RecoveryConfig};
+use super::{AdminToken, App, Config, NamespaceConfig, RecoveryConfig, SocketioConfig};
 use crate::adapter::DeliveryMode;
+use crate::protocol::socketio::PacketLimits;
 use crate::state::{FeatureLevel, KEPT_PACKET_BYTES};
 use crate::util::limits::RateLimits;
 use crate::util::net::{ClientTls, FileError, NodeTls};
@@ -54,6 +55,17 @@ pub(super) fn require(holds: bool, key: &str, problem: &str) -> Result<(), Setti
 fn require_wait(wait: Duration, key: &str) -> Result<(), SettingProblem> {
     require(!wait.is_zero(), key, "must be more than zero")?;
     require(wait <= LONGEST_WAIT, key, "must not exceed a day")
+}
+
+fn check_packet_limits(config: &SocketioConfig) -> Result<(), SettingProblem> {
+    let check = |key: &str, value: u32, limit: fn(PacketLimits) -> u16| {
+        let [least, most] = [PacketLimits::OFFICIAL, PacketLimits::HIGHEST].map(limit);
+        let is_within = (u32::from(least)..=u32::from(most)).contains(&value);
+        require(is_within, key, &format!("must be from {least} to {most}"))
+    };
+    check("socketio.max_attachments", config.max_attachments, |limits| limits.max_attachments)?;
+    check("socketio.max_elements", config.max_elements, |limits| limits.max_elements)?;
+    check("socketio.max_depth", config.max_depth, |limits| limits.max_depth)
 }
 
 pub(super) fn check_recovery_limits(
@@ -193,6 +205,7 @@ impl Config {
                        run with this value, first move its data to the new path";
         require(!self.data_dir.to_string_lossy().starts_with('\''), "data_dir", problem)?;
         require_wait(self.socketio.connect_timeout, "socketio.connect_timeout")?;
+        check_packet_limits(&self.socketio)?;
         if let Some(dir) = &self.socketio.client_dir {
             let problem = "is not a directory; set `dist` of the npm package `socket.io-client`";
             require(dir.is_dir(), "socketio.client_dir", problem)?;

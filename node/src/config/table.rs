@@ -208,6 +208,13 @@ settings! {
     /// `default`, or `msgpack` for clients with `socket.io-msgpack-parser`. The same for all
     /// clients and nodes
     "socketio.parser" => base.socketio.parser;
+    /// Binary values in [one packet](limits.md#packets). It has no effect with `msgpack`
+    "socketio.max_attachments" => base.socketio.max_attachments, bounds = "10 to 1000";
+    /// Elements of [one packet](limits.md#packets): its arguments, the name of the event, and the
+    /// offset of recovery
+    "socketio.max_elements" => base.socketio.max_elements, bounds = "100 to 4096";
+    /// Levels of nesting in [a packet](limits.md#packets) that has binary values
+    "socketio.max_depth" => base.socketio.max_depth, bounds = "100 to 127";
     /// Serve the browser client at `/socket.io/socket.io.js`
     "socketio.serve_client" => base.socketio.serve_client;
     /// Directory `dist` of the npm package `socket.io-client`. Needed if the program was built

@@ -40,6 +40,7 @@ pub fn raft_options(config: &Config, bound: String, dialer: Dialer) -> Options {
 pub fn adapter_settings(config: &FullConfig) -> AdapterSettings {
     AdapterSettings {
         encoder: Encoder::new(config.base.socketio.parser.parser()),
+        packet_limits: config.base.socketio.packet_limits(),
         presence_rooms: PresenceRooms::new(&config.presence.rooms),
         listed_events: config.metrics.events.clone(),
     }

@@ -34,6 +34,9 @@ pub(super) fn values(full: &FullConfig) -> Value {
         "engine.websocket_compression": or_off(engine.websocket_compression.map(|table| json!(table))),
         "socketio.cleanup_empty_child_namespaces": socketio.cleanup_empty_child_namespaces,
         "socketio.connect_timeout": millis(socketio.connect_timeout),
+        "socketio.max_attachments": socketio.max_attachments,
+        "socketio.max_depth": socketio.max_depth,
+        "socketio.max_elements": socketio.max_elements,
         "socketio.parser": match socketio.parser {
             ParserChoice::Default => "default",
             ParserChoice::Msgpack => "msgpack",

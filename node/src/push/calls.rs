@@ -14,10 +14,11 @@ use super::call_error::CallError;
 use super::config::Scope;
 use super::fields::{Field, fields, list, object, text};
 use crate::adapter::MAX_ROOM_NAME_BYTES;
-use crate::protocol::socketio::{Elements, MAX_DEPTH, Payload, ProtocolError};
+use crate::protocol::socketio::{Elements, MAX_DEPTH, PacketLimits, Payload, ProtocolError};
 use crate::server::auth::USER_KEY;
-use crate::server::check_event;
+use crate::server::{Io, check_event};
 use crate::state::{MAX_USER_BYTES, Namespace, SessionEdit, SessionFilter, SocketId, Target};
+use crate::util::errors::ErrorKind;
 use crate::util::metrics::push_metrics::{CallName, ErrorCode};
 
 /// The limit for the calls of a batch, the keys to remove, the rooms of `members`, and a page.
@@ -27,8 +28,8 @@ const MAX_JOINED_ROOMS: usize = 4096;
 /// A caller cannot split a target: a client in rooms of two parts would get the packet twice.
 const MAX_TARGET_ROOMS: usize = 100_000;
 const MAX_FILTER_KEYS: usize = 16;
-/// Official clients close their connection if a packet has more.
-const MAX_ATTACHMENTS: usize = 10;
+/// [`check_limits`] applies the node's setting, which may be lower.
+const MAX_ATTACHMENTS: usize = PacketLimits::HIGHEST.max_attachments as usize;
 const MAX_NAMESPACE_BYTES: usize = 1024;
 const MAX_IDEMPOTENCY_KEY_BYTES: usize = 255;
 
@@ -140,6 +141,16 @@ impl Call {
         read(json).map(|(to, write)| Self::Write(to, write))
     }
 
+    /// Checks each event of the call against the limits of a packet.
+    pub(super) fn check_events(&self, io: &Io) -> Result<(), CallError> {
+        match self {
+            Self::Write(to, write) | Self::CountedEmit(to, write) => check_write(io, to, write),
+            Self::Batch(writes) => check_writes(io, writes),
+            Self::Ask { event, .. } => check_limits(io.cluster().packet_limits(), event, "args"),
+            _ => Ok(()),
+        }
+    }
+
     /// Each part of the call, with the scope that it needs, and its target if it has one.
     pub(super) fn targets(&mut self) -> SmallVec<(Scope, Option<&mut Recipients>), 1> {
         let part = |to, write: &Write| match write {
@@ -160,6 +171,32 @@ impl Call {
             Self::Token { .. } => SmallVec::new(),
         }
     }
+}
+
+/// Checks the events of a batch, or of a webhook's response, against the limits of a packet.
+pub(super) fn check_writes(io: &Io, writes: &[(Recipients, Write)]) -> Result<(), CallError> {
+    writes.iter().enumerate().try_for_each(|(number, (to, write))| {
+        check_write(io, to, write).map_err(|it| it.within(format_args!("calls[{number}].emit")))
+    })
+}
+
+fn check_write(io: &Io, to: &Recipients, write: &Write) -> Result<(), CallError> {
+    let Write::Emit { event, .. } = write else { return Ok(()) };
+    let limits = io.cluster().packet_limits();
+    let limits = if io.has_recovery(&to.namespace) { limits.before_offset() } else { limits };
+    check_limits(limits, event, "args")
+}
+
+/// `arguments` is the name of the field that has the arguments.
+pub(super) fn check_limits(
+    limits: PacketLimits,
+    payload: &Payload,
+    arguments: &str,
+) -> Result<(), CallError> {
+    limits.check(payload).map_err(ErrorKind::from).map_err(|error| {
+        let field = if error == ErrorKind::TooManyAttachments { "attachments" } else { arguments };
+        CallError::bad(error.to_string()).within(field)
+    })
 }
 
 pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&HeaderValue>, CallError> {

@@ -245,6 +245,7 @@ impl PushPort {
         let (body, permit) = self.bodies.read(body).await?;
         let once = idempotency(&head.headers, permissions, name, &body)?;
         let call = Call::parse(name, &body)?;
+        call.check_events(&self.push.io)?;
         // From here on, `raft.max_queued_bytes` limits the memory of waiting calls.
         drop((body, permit));
         let answer = self.push.run(call, permissions, once).await?;

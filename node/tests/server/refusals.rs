@@ -4,9 +4,13 @@ use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::time::Duration;
 
-use flotilla::config::FullConfig;
+use bytes::Bytes;
+use flotilla::config::{FullConfig, RecoveryConfig};
 use flotilla::internals::state::MAX_ROOMS;
-use flotilla::server::{Agreed, EmitError, Io, SessionError, SessionId, SessionUpdate};
+use flotilla::server::{
+    Ack, Agreed, EmitError, Io, SessionError, SessionId, SessionUpdate, Socket,
+};
+use flotilla::socketio::{Binary, Payload};
 use flotilla::{Error, ErrorKind};
 use serde_json::json;
 
@@ -84,6 +88,61 @@ async fn invalid_call_has_its_kind_and_its_source() {
     let error: Error = filtered().detailed().await.unwrap_err();
     assert_eq!(error.source().unwrap().to_string(), "a session filter is an object");
     assert!(matches!(filtered().await, Err(EmitError::Filter(_))));
+}
+
+#[tokio::test]
+async fn emit_beyond_a_limit_of_packets_has_a_kind_each_and_is_not_sent() {
+    let node = start(|config| config.base.socketio.max_elements = 200).await;
+    let mut client = node.connect().await;
+    let (io, socket) = (node.io(), node.io().of("/").sockets().remove(0));
+    let event = |arguments: &str, attachments| {
+        Payload::event("e", arguments, vec![Bytes::from_static(b"x"); attachments])
+    };
+    let long = |arguments| event(&vec!["0"; arguments].join(","), 0);
+    let deep = "[".repeat(101) + &"]".repeat(101);
+    for (payload, kind) in [
+        (long(200), ErrorKind::TooManyElements),
+        (event("", 11), ErrorKind::TooManyAttachments),
+        (event(&deep, 1), ErrorKind::PacketTooDeep),
+    ] {
+        let refused = (kind, kind.as_str());
+        assert_eq!(failure(|| socket.emit_payload(payload.clone())).await, refused);
+        assert_eq!(failure(|| io.of("/").local().emit_payload(payload.clone())).await, refused);
+        let asked = socket.itself().emit_payload_with_ack(payload).committed().await;
+        assert_eq!(asked.unwrap_err().kind(), kind);
+    }
+    socket.emit_payload(long(199)).await.unwrap();
+    client.expect(&format!("2{}", long(199).json)).await;
+
+    let recoverable = io.of_recoverable("/kept", RecoveryConfig::default());
+    let emit = |arguments| recoverable.to("a").emit_payload(long(arguments));
+    assert_eq!(failure(|| emit(199)).await.0, ErrorKind::TooManyElements);
+    emit(198).await.unwrap();
+}
+
+#[tokio::test]
+async fn ack_beyond_a_limit_of_packets_is_an_error() {
+    let node = start_full(
+        "n1",
+        Vec::new(),
+        |_| {},
+        |io: &Io| {
+            io.of("/")
+                .on("typed", async |socket: Socket, ack: Ack| {
+                    let error = ack.send(vec![Binary::default(); 11]).unwrap_err();
+                    socket.emit("failed", error.as_str());
+                })
+                .on("encoded", async |ack: Ack| {
+                    ack.send_payload(&Payload::ack(&["0"; 101].join(","), Vec::new()));
+                });
+        },
+    )
+    .await;
+    let mut client = node.connect().await;
+    client.send(r#"21["typed"]"#).await;
+    client.expect(r#"2["failed","TooManyAttachments"]"#).await;
+    client.send(r#"22["encoded"]"#).await;
+    client.expect(r#"32[{"error":{"message":"internal server error"}}]"#).await;
 }
 
 #[tokio::test]

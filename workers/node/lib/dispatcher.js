@@ -14,6 +14,7 @@ const { Cause, Origin, Phase, end } = require("./life-cycle");
 const { Link } = require("./link");
 const { findArrival } = require("./move");
 const { hasRecovery } = require("./node-settings");
+const { parserLimits } = require("./parsers");
 const { PAST_ADAPTER_EVENT, PROBE_EVENT } = require("./server-events");
 const { SharedCollections } = require("./shared-collections");
 const { isDeclaredDead } = require("./death-check");
@@ -199,6 +200,7 @@ class Dispatcher {
       allow_request,
       ...abilities,
       namespaces,
+      parser_limits: parserLimits(worker.givenOptions.parser),
       calls: worker.keptCalls.nextHello(),
       age_ms: worker.takeover.age,
     };

@@ -12,6 +12,16 @@ const OWN_PARSER =
   "Remove the option, and convert values before you emit them and in your handlers. " +
   'For MessagePack, use socket.io-msgpack-parser, or set socketio.parser = "msgpack" on the nodes';
 
+const METHODS = { Encoder: ["encode", "encodeAsString", "encodeAsBinary"], Decoder: ["add", "decodeString"] };
+/** For each limit of the nodes: the option of the official decoder, and its default. */
+const LIMITS = /** @type {const} */ ([
+  ["max_attachments", "maxAttachments", 10],
+  ["max_elements", "maxPayloadElements", 100],
+  ["max_depth", "maxBinaryDepth", 100],
+]);
+/** The nodes read a limit as a 32-bit integer, and apply their own upper bound to it. */
+const NO_LIMIT = 2 ** 31 - 1;
+
 const STANDARD_FILE = /[\\/]node_modules[\\/]socket\.io-parser[\\/]/;
 /** `Encoder.encode` and `Decoder.add` of `socket.io-msgpack-parser` without spaces. A bundler can rename the variables. */
 const MSGPACK_ENCODE = /^function\(([\w$]+)\)\{return\[[\w$]+\.encode\(\1\)\];?\}$/;
@@ -34,16 +44,39 @@ const sourceOf = (type) =>
  */
 const defines = (type, method) => String(type).includes(String(type?.prototype?.[method]));
 
-/** @param {Parser} parser */
-function isStandard({ Encoder, Decoder }) {
-  if (!["encode", "encodeAsString", "encodeAsBinary"].every((method) => defines(Encoder, method))) return false;
-  if (!["add", "decodeString"].every((method) => defines(Decoder, method))) return false;
+/**
+ * Creates an encoder or decoder as Socket.IO does, and returns it if it runs only the official code.
+ * The application's class may be a subclass whose constructor passes options.
+ * @param {any} type
+ * @param {"Encoder" | "Decoder"} name
+ * @returns {any}
+ */
+function standardInstance(type, name) {
+  let instance;
+  try {
+    instance = new type();
+  } catch {
+    return undefined;
+  }
   // The application can have another version of the package.
   const loaded = Object.entries(require.cache ?? {}).filter(([file]) => STANDARD_FILE.test(file));
-  return [new official.Server()._parser, ...loaded.map(([, module]) => module?.exports)].some(
-    (copy) => sourceOf(copy?.Encoder) === sourceOf(Encoder) && sourceOf(copy?.Decoder) === sourceOf(Decoder),
-  );
+  const copies = [new official.Server()._parser, ...loaded.map(([, module]) => module?.exports)];
+  const sources = new Set(copies.map((copy) => sourceOf(copy?.[name])));
+  let base = Object.getPrototypeOf(instance);
+  while (base && !sources.has(sourceOf(base.constructor))) base = Object.getPrototypeOf(base);
+  if (!base || !METHODS[name].every((method) => defines(base.constructor, method))) return undefined;
+  // These are the official class's own methods, and those of the emitter that a decoder extends.
+  const methods = new Set(Object.getOwnPropertyNames(base));
+  for (const inherited in base) methods.add(inherited);
+  methods.delete("constructor");
+  const isUnchanged = methods.values().every((method) => instance[method] === base[method]);
+  const converts = instance.replacer ?? instance.reviver ?? instance.opts?.reviver;
+  return isUnchanged && !converts && !instance.hasListeners?.("decoded") ? instance : undefined;
 }
+
+/** @param {Parser} parser */
+const isStandard = ({ Encoder, Decoder }) =>
+  Boolean(standardInstance(Encoder, "Encoder") && standardInstance(Decoder, "Decoder"));
 
 /**
  * The source of a method without spaces. It is empty for a subclass, whose constructor can change the result.
@@ -72,4 +105,16 @@ function checkParser(parser) {
   if (parser && !parserName(parser)) throw new Error(OWN_PARSER);
 }
 
-module.exports = { checkParser, parserName };
+/**
+ * The limits of the application's decoder that differ from the library's defaults.
+ * @param {Parser | undefined} parser the option of Socket.IO
+ * @returns {{ max_attachments?: number, max_elements?: number, max_depth?: number }}
+ */
+function parserLimits(parser) {
+  const options = (parser && standardInstance(parser.Decoder, "Decoder")?.opts) ?? {};
+  const changed = LIMITS.filter(([, option, standard]) => (options[option] ?? standard) !== standard);
+  const whole = (/** @type {number} */ limit) => (limit < NO_LIMIT ? Math.max(Math.floor(limit), 0) : NO_LIMIT);
+  return Object.fromEntries(changed.map(([name, option]) => [name, whole(options[option])]));
+}
+
+module.exports = { checkParser, parserLimits, parserName };

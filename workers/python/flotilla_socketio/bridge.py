@@ -29,6 +29,7 @@ from .contexts import inherit, running_context
 from .dispatcher import Dispatcher, Job, close_room_frame
 from .kept_manager import NO_QUEUE, KeptManager
 from .middleware import Replay
+from .parser_limits import parser_limits
 from .private_keys import PrivateKeys
 from .proxy import ClientPort
 from .registry import Registry
@@ -131,6 +132,8 @@ class Bridge:
     def prepare_link(self) -> None:
         """Called before the first link. Raises `ConfigurationError`."""
         check_serializer(self.server.packet_class)
+        limits = parser_limits(self.server.packet_class)
+        self.nodes.extras["parser_limits"] = self.nodes.packet_limits.of_parser = limits
         if self.kept:
             self.nodes.extras["kept_adapter"] = True
             self.kept.listen()
@@ -226,8 +229,10 @@ class Bridge:
             if self._dispatcher:
                 self._dispatcher.outbox.send("server_emit", "/", [event], self._ask(callback))
 
-    def encode(self, args: tuple[object, ...]) -> Payload:
-        return encode_arguments(self.server.packet_class, args)
+    def encode(self, args: tuple[object, ...], offset_namespace: str | None = None) -> Payload:
+        """Raises `ValueError` for a packet beyond the limits. For `offset_namespace`, see `PacketLimits.check`."""
+        payload = encode_arguments(self.server.packet_class, args)
+        return self.nodes.packet_limits.check(payload, len(args), offset_namespace)
 
     def decode(self, data: Any) -> Any:
         return decode_arguments(self.server.packet_class, data)
@@ -272,7 +277,7 @@ class Bridge:
         if self._drops(Effect.ASK if callback else Effect.EMIT) or rooms == [] or self.emits.is_muted:
             return
         flags = DIRECT if is_direct else 0
-        packet = Packet(self.encode((event, *arguments(data))), callback, flags)
+        packet = Packet(self.encode((event, *arguments(data)), None if callback else namespace), callback, flags)
         with self.registry.lock:
             if session is not None:
                 self._broadcast(namespace, rooms or [], skip, packet, session)
@@ -302,7 +307,8 @@ class Bridge:
         callback: Callable[..., object] | None,
     ) -> None:
         """`sockets` are this worker's members of `rooms` in one namespace. No rooms stand for all."""
-        packet = Packet(self.encode((event, *arguments(data))), callback, 0)
+        offset_namespace = sockets[0].namespace if sockets and not callback else None
+        packet = Packet(self.encode((event, *arguments(data)), offset_namespace), callback, 0)
         with self.registry.lock:
             self._send_to_own(sockets, rooms, skip, packet)
 

@@ -57,8 +57,6 @@ DEFAULTS: dict[str, Any] = {
     "socketio.parser": "default",
 }
 DEFAULT_PATH = "/socket.io"
-# A node closes the connection of a client whose packet has more.
-MAX_ATTACHMENTS = 10
 # As in the package for Node.js, a limit beyond this is no limit.
 MAX_PAYLOAD_BYTES = 2**30
 MIN_PAYLOAD_BYTES = 1024
@@ -113,8 +111,6 @@ def option_warnings(options: Options) -> list[str]:
         warnings.append("engineio_logger has nothing to log: the nodes hold the connections. See their log.filter")
     if options.get("monitor_clients") is False:
         warnings.append("monitor_clients=False has no effect: the nodes close the connections of silent clients")
-    if (options.get("max_binary_attachment_count") or 0) > MAX_ATTACHMENTS:
-        warnings.append(f"max_binary_attachment_count is too high: the nodes take {MAX_ATTACHMENTS} in a packet")
     return warnings
 
 

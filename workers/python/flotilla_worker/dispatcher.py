@@ -178,7 +178,8 @@ class Dispatcher:
             result = await self._call(socket, event, args)
             if ack:
                 values = () if result is None else result if isinstance(result, tuple) else (result,)
-                self.outbox.write(ack_frame(socket.number, encode_args(values), ack))
+                answer = self.outbox.packet_limits.check(encode_args(values), len(values))
+                self.outbox.write(ack_frame(socket.number, answer, ack))
         except BaseException as error:
             self.events.fail(number, HANDLER_FAILED, error)
             if not isinstance(error, Exception):

@@ -158,6 +158,8 @@ class LinkCore:
         nodes.takeover.note_link(node.welcome)
         nodes.liveness = self.liveness
         self._outbox = Outbox(node.welcome["max_message_bytes"], wake, nodes.calls, host.calling_job)
+        nodes.packet_limits.note_welcome(node.welcome)
+        self._outbox.packet_limits = nodes.packet_limits
         self._outbox.resend(node.welcome.get("settled"))
         self._backlog = BacklogReport(self._outbox)
         self._welcome = node.welcome
@@ -360,6 +362,7 @@ class LinkCore:
         self._move = Move.SWITCHING
         self._welcome = node.welcome
         self._outbox.max_bytes = node.welcome["max_message_bytes"]
+        self._nodes.packet_limits.note_welcome(node.welcome)
         self.liveness.note_welcome(node.welcome)
         self._nodes.moved(node.url)
         self._receiver.note_move(node)

@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable
 
 from .kept_calls import Entry, KeptCalls
+from .packet_limits import PacketLimits
 from .payload import REMOVAL, Payload, encode_frame
 from .settings import log
 
@@ -28,6 +29,7 @@ class Outbox:
         """`wake` is called when the outbox is no longer empty. For `calling_job`, see `Host`."""
         self.max_bytes = max_bytes
         self.wake = wake
+        self.packet_limits = PacketLimits()
         self.is_closed = False
         # Counts the frames that the worker has dropped.
         self.dropped = 0

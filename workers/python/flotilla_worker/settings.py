@@ -16,6 +16,7 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 
 from .kept_calls import KeptCalls
 from .namespaces import Namespaces
+from .packet_limits import PacketLimits
 from .payload import to_json
 from .preferred_node import find_preferred_url
 from .ready_file import ready_file
@@ -136,6 +137,7 @@ class Nodes:
         self.namespaces = namespaces
         self.calls = calls
         self.takeover = Takeover(takes_over_at_once(), log)
+        self.packet_limits = PacketLimits()
         # Further fields of the hello.
         self.extras: dict[str, object] = {"program": program} if program else {}
         # Takes the frame `settings`, and returns the element of `options`. Only Socket.IO servers have options.

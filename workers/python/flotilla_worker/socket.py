@@ -83,7 +83,7 @@ class Socket:
         if fate(Effect.EMIT) is Fate.DROP or (self._life.cause and self._link.late_emits.drops(self._life)):
             return
         flags = DIRECT if direct else 0
-        payload = encode_args((event, *args))
+        payload = self._outbox.packet_limits.check(encode_args((event, *args)), 1 + len(args), self.namespace)
         if not (self._link.checks.open and self._link.checks.take_emit(self.number, payload, flags, 0)):
             self._outbox.write(self._ref.send_frame(payload, flags, 0))
         self._link.note_emit()
@@ -109,8 +109,9 @@ class Socket:
         """
         if not self.connected:
             raise ConnectionError("the socket is not connected")
+        payload = self._outbox.packet_limits.check(encode_args((event, *args)), 1 + len(args))
         with self._link.questions.open() as (ask, answer):
-            self._outbox.write(self._ref.send_frame(encode_args((event, *args)), 0, ask))
+            self._outbox.write(self._ref.send_frame(payload, 0, ask))
             return await answer
 
     def join(self, *rooms: object) -> Confirmation:

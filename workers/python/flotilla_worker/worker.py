@@ -17,6 +17,7 @@ from .link_reports import LinkReports
 from .members import Members, RoomMember, member_rooms, wait_with_asyncio
 from .namespaces import Namespaces, check_namespace
 from .outbox import Outbox
+from .packet_limits import PacketLimits
 from .payload import DIRECT, Payload, emit_frame, encode_args, encode_frame, room_names
 from .presence import P, Presence, check_handler
 from .program import program_name
@@ -41,6 +42,7 @@ class Worker:
         self._url, self._key = url, key
         self._program = program_name()
         self._nodes: Nodes
+        self._packet_limits = PacketLimits()
         self._handlers: dict[str, dict[str, Handler]] = {"/": {}}
         self._namespaces = Namespaces(self._handlers.keys)
         self._uplink = Uplink(self._open)
@@ -91,7 +93,8 @@ class Worker:
         if to is None:
             log.warning("emit(%r, to=None) reaches nobody. To reach the whole namespace, leave `to` out", event)
         flags = DIRECT if direct else 0
-        frame = emit_frame(namespace, room_names(to), room_names(skip), encode_args((event, *args)), flags)
+        payload = self._packet_limits.check(encode_args((event, *args)), 1 + len(args), namespace)
+        frame = emit_frame(namespace, room_names(to), room_names(skip), payload, flags)
         self._write(frame, session)
         self._note_emit()
 
@@ -242,6 +245,7 @@ class Worker:
         self._runs.note_loop()
         try:
             self._nodes = Nodes(self._namespaces, self._emits.calls, self._program, self._url, self._key)
+            self._packet_limits = self._nodes.packet_limits
             await self._uplink.serve(self._nodes)
             self._nodes.takeover.exit_if_old()
         finally:

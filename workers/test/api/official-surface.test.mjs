@@ -19,6 +19,7 @@ import { nextWarning, serve } from "../lib/servers.mjs";
 
 const require = createRequire(import.meta.url);
 const parser = require("socket.io-parser");
+const { checkParser, parserLimits } = require("../../node/lib/parsers.js");
 const MSGPACK_FILE = path("../cluster-tests/js/node_modules/socket.io-msgpack-parser/index.js");
 const msgpackParser = require(MSGPACK_FILE);
 const cluster = new Cluster();
@@ -124,9 +125,33 @@ test("the parsers that nodes have are recognised in each build", async () => {
     assert.match(differingSettings({ parser: each }, [], { "socketio.parser": "msgpack" }), /parser = "default"/);
 });
 
+test("a decoder that only passes limits to the official one is accepted, and its limits are read", () => {
+  for (const base of [parser, importedParser]) {
+    class Generous extends base.Decoder {
+      constructor() {
+        super({ maxAttachments: Infinity, maxPayloadElements: 100, maxBinaryDepth: 110 });
+      }
+    }
+    const own = { Encoder: class extends base.Encoder {}, Decoder: Generous };
+    checkParser(own);
+    assert.deepEqual(parserLimits(own), { max_attachments: 2 ** 31 - 1, max_depth: 110 });
+    const bound = { ...base, Decoder: base.Decoder.bind(null, { maxPayloadElements: 5 }) };
+    assert.deepEqual(parserLimits(bound), { max_elements: 5 });
+  }
+  for (const plain of [undefined, parser, msgpackParser]) assert.deepEqual(parserLimits(plain), {});
+});
+
 test("a server with its own parser throws, unless it runs without a cluster", (t) => {
   const hide = ({ data, ...packet }) => ({ ...packet, data: data.slice(0, 1) });
   const create = (own, flotilla = { url: cluster.nodes[0].workersUrl }) => new Server({ parser: own, flotilla });
+  const subclassWith = (Base, method) =>
+    class extends Base {
+      [method]() {}
+    };
+  const converting = [
+    { ...parser, Encoder: parser.Encoder.bind(null, () => null) },
+    { ...parser, Decoder: parser.Decoder.bind(null, { reviver: () => null }) },
+  ];
   for (const base of [parser, msgpackParser]) {
     class Hiding {
       encode(packet) {
@@ -135,8 +160,10 @@ test("a server with its own parser throws, unless it runs without a cluster", (t
     }
     for (const own of [
       { ...base, Encoder: Hiding },
-      { ...base, Encoder: class extends base.Encoder {} },
-      { ...base, Decoder: class extends base.Decoder {} },
+      { ...base, Encoder: subclassWith(base.Encoder, "encode") },
+      { ...base, Decoder: subclassWith(base.Decoder, "add") },
+      { ...base, Decoder: subclassWith(base.Decoder, "emit") },
+      ...(base === parser ? converting : [{ ...base, Decoder: class extends base.Decoder {} }]),
     ]) {
       assert.throws(() => create(own), /parser cannot run.*Remove the option/);
       assert.ok(create(own, false).encoder instanceof own.Encoder);

@@ -188,7 +188,6 @@ test("options that the worker cannot follow are named, and the printed settings 
     cors_credentials: true,
     engineio_logger: true,
     monitor_clients: false,
-    max_binary_attachment_count: 11,
   };
   async function spawnWith(settings) {
     const cluster = await startCluster(t, 1, settings);
@@ -198,8 +197,7 @@ test("options that the worker cannot follow are named, and the printed settings 
   const refused = await spawnWith({});
   assert.equal(await within("the exit", refused.ended, () => refused.output), 3);
   const { output } = refused;
-  for (const name of ["engineio_logger", "monitor_clients", "max_binary_attachment_count"])
-    assert.match(output, new RegExp(`^${name}`, "m"));
+  for (const name of ["engineio_logger", "monitor_clients"]) assert.match(output, new RegExp(`^${name}`, "m"));
   const settings = Object.fromEntries([...output.matchAll(/^(engine\.\S+) = (.*)$/gm)].map(([, ...pair]) => pair));
   assert.deepEqual(settings, {
     "engine.http_compression.threshold_bytes": "200",

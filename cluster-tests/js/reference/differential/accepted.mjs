@@ -5,7 +5,6 @@ const BASE64 = "what is no base64 is refused; Node's decoder passes over what it
 const UTF8 = "what is no UTF-8 is refused, as in a WebSocket frame; Node's decoder puts U+FFFD for it";
 const EXACT_IDS = "an id that 64 bits do not hold is refused; the official server answers another id than the client's";
 const BAD_AUTH = "a CONNECT whose auth is no JSON is refused; the official server takes it for one without auth";
-const NO_PAYLOAD = "an event or ack without a payload has no arguments; from socket.io-parser 4.2.8 on, the official server closes the connection";
 const WS_WORDS = "a bad WebSocket handshake is refused with one text; npm's ws has one for each header";
 
 const CLOSES = "a client that closes is gone at once; the official server lets it run into the ping timeout";
@@ -42,8 +41,6 @@ const ACCEPTED = {
     "a binary event with one placeholder twice": AS_IT_CAME,
     "a binary event with an attachment that nothing names": AS_IT_CAME,
     "CONNECT with bad JSON": BAD_AUTH,
-    "an event whose payload is missing": NO_PAYLOAD,
-    "an ack whose payload is missing": NO_PAYLOAD,
     "a placeholder that is none": AS_IT_CAME,
     "a placeholder with more in it": AS_IT_CAME,
   }),

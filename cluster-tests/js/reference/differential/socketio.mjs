@@ -3,6 +3,9 @@
 import { named } from "./http.mjs";
 
 const slot = (num) => `{"_placeholder":true,"num":${num}}`;
+const zeros = (count) => Array(count).fill(0);
+/** As an argument, it has `value` at this depth of the packet. */
+const nested = (depth, value) => "[".repeat(depth - 1) + value + "]".repeat(depth - 1);
 const CONNECT = { frame: "40", answer: "40{" };
 
 /** Frames on a session that has joined `/`. */
@@ -46,6 +49,11 @@ const AFTER_CONNECT = {
   "an event with escapes": ['421["echo","\\u00fc\\ud83d\\udea2\\/"]'],
   "an event with a lone surrogate": ['421["echo","\\ud83d"]'],
   "an event with numbers of all kinds": ['421["echo",1.0,1e2,-0,0.1e1]'],
+  "an event with 100 elements": [`421["echo",${zeros(99)}]`],
+  "an event with 101 elements": [`421["echo",${zeros(100)}]`],
+  "an event with 200,000 elements": [`421["echo",${zeros(199_999)}]`],
+  "an event with one long list": [`421["echo",[${zeros(5000)}]]`],
+  "an event with 120 levels": [`421["echo",${nested(120, 1)}]`],
   "an id that is no number": ['42abc["echo",1]'],
   "the reserved name connect": ['42["connect"]'],
   "the reserved name connect_error": ['42["connect_error"]'],
@@ -59,10 +67,13 @@ const AFTER_CONNECT = {
   "an ack without an id": ["43[]"],
   "an ack whose payload is an object": ["430{}"],
   "an ack whose payload is missing": ["430"],
+  "an ack with 100 elements": [`4399[${zeros(100)}]`],
+  "an ack with 101 elements": [`4399[${zeros(101)}]`],
   "an ack to a namespace that was not joined": ["43/relay-direct,0[]"],
   "a DISCONNECT with a payload": ["41{}"],
   "a DISCONNECT from a namespace that was not joined": ["41/relay-direct,"],
   "a CONNECT_ERROR": ['44{"message":"x"}'],
+  "a CONNECT_ERROR whose payload is missing": ["44"],
   "a CONNECT_ERROR with text": ['44"x"'],
   "type 7": ["47[]"],
   "type 9": ["49"],
@@ -72,6 +83,16 @@ const AFTER_CONNECT = {
   "a binary event": [`451-1["echo",${slot(0)}]`, Buffer.from([1, 2, 3])],
   "a binary event with ten attachments": [`4510-1["echo",${Array.from({ length: 10 }, (_, n) => slot(n))}]`, ...Array.from({ length: 10 }, (_, n) => Buffer.from([n]))],
   "a binary event with eleven attachments": [`4511-1["echo",${Array.from({ length: 11 }, (_, n) => slot(n))}]`],
+  "a binary event whose payload is missing": ["451-"],
+  "a binary event with 100 elements": [`451-1["echo",${slot(0)},${zeros(98)}]`, Buffer.from([1])],
+  "a binary event with 101 elements": [`451-1["echo",${slot(0)},${zeros(99)}]`],
+  "a placeholder at level 100": [`451-1["echo",${nested(100, slot(0))}]`, Buffer.from([1])],
+  "a placeholder at level 101": [`451-1["echo",${nested(101, slot(0))}]`, Buffer.from([1])],
+  "a placeholder at level 101 without its attachment": [`451-1["echo",${nested(101, slot(0))}]`],
+  "a binary event with a number at level 101": [`451-1["echo",${slot(0)},${nested(101, 1)}]`, Buffer.from([1])],
+  "a binary event with an empty list at level 101": [`451-1["echo",${slot(0)},${nested(101, "[]")}]`, Buffer.from([1])],
+  "a binary event with falsy values at level 101": [`451-1["echo",${slot(0)},${nested(100, '{"a":0,"b":"","c":null,"d":false}')}]`, Buffer.from([1])],
+  "a binary ack with a placeholder at level 101": [`461-99[${nested(101, slot(0))}]`, Buffer.from([1])],
   "a binary event with none": ['450-1["echo",1]'],
   "a binary event with one placeholder twice": [`451-1["echo",${slot(0)},${slot(0)}]`, Buffer.from([1])],
   "a binary event with an attachment that nothing names": ['451-1["echo",1]', Buffer.from([1])],

@@ -53,8 +53,17 @@ use crate::adapter::peers::{Broadcast, Message};
 use crate::protocol::socketio::Payload;
 use crate::raft::Receipt;
 use crate::state::{Change, Packet, Target};
+use crate::util::errors::ErrorKind;
 
 impl Adapter {
+    /// Checks an event against the node's limits, before [`emit`](Self::emit) or
+    /// [`emit_with_ack`](Self::emit_with_ack). Only an event without an ack gets an offset.
+    pub(crate) fn check_limits(&self, event: &Payload, wants_ack: bool) -> Result<(), ErrorKind> {
+        let limits = self.cluster.packet_limits();
+        let gets_offset = self.recovery.is_some() && !wants_ack;
+        Ok(if gets_offset { limits.before_offset() } else { limits }.check(event)?)
+    }
+
     /// Sends an event to all sockets that match `target`.
     pub fn emit(self: &Arc<Self>, target: Target, payload: Payload, flags: EmitFlags) -> Receipt {
         if self.is_direct(flags) {

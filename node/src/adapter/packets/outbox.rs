@@ -19,6 +19,7 @@ use super::connection_control::ConnectionControl;
 use super::encoded::Encoded;
 use super::packet_charge::{self, FREE_PACKETS, default_max_packets};
 use crate::protocol::engineio::{CloseReason, Revision, ServerCause};
+use crate::protocol::socketio::ParserLimits;
 use crate::util::lock::Lock as _;
 use crate::util::metrics;
 
@@ -105,6 +106,8 @@ struct OutboxExtras {
     drains: OnceLock<watch::Sender<()>>,
     /// The size of the packets that wait for the checks of recovered sockets.
     held_bytes: AtomicUsize,
+    /// See [`Outbox::set_parser_limits`].
+    parser_limits: OnceLock<ParserLimits>,
 }
 
 #[derive(Debug)]
@@ -196,6 +199,18 @@ impl Outbox {
 
     pub(in crate::adapter) fn limits(&self) -> OutboxLimits {
         self.limits
+    }
+
+    /// Notes that the application has its own limits for this client, which may then receive
+    /// stored packets beyond the node's limits. Only the first call counts.
+    pub(crate) fn set_parser_limits(&self, limits: ParserLimits) {
+        if limits != ParserLimits::default() {
+            self.extras().parser_limits.get_or_init(|| limits);
+        }
+    }
+
+    pub(in crate::adapter) fn parser_limits(&self) -> ParserLimits {
+        self.extras.get().and_then(|extras| extras.parser_limits.get().copied()).unwrap_or_default()
     }
 
     /// The client's revision of Engine.IO. A few packets differ for revision 3.

@@ -49,6 +49,7 @@ use crate::state::{
     Pid, Recovered, SharedPacket, SocketClaim, SocketId, State, Target, WindowPacket,
 };
 use crate::util::errors::ErrorKind;
+use crate::util::limits::{WarningLimit, shorten};
 use crate::util::metrics::{self, RecoveryRefusal};
 
 impl Adapter {
@@ -364,9 +365,11 @@ impl Adapter {
             let position = packet.position;
             let partial = partial_packet.filter(|(partial, _)| *partial == position);
             let last_key = partial.map(|(_, key)| key);
-            let MissedParts { parts, gets_packet } =
+            let MissedParts { mut parts, gets_packet } =
                 self.missed_parts(recipient.id, &packet, backlog, last_key);
-            if gets_packet || !parts.is_empty() {
+            parts.retain(|part| self.may_replay(part, recipient));
+            let frames = if gets_packet { self.replay_frames(&packet, recipient) } else { None };
+            if frames.is_some() || !parts.is_empty() {
                 range = Some((range.map_or(position, |(first, _)| first), position));
                 self.cluster.observer.tell(|observer| {
                     let payload = packet.to_payload();
@@ -380,8 +383,8 @@ impl Adapter {
                     events.add(recipient, part);
                 }
             }
-            if gets_packet {
-                recipient.push_missed(self.replay_frames(&packet, recipient));
+            if let Some(frames) = frames {
+                recipient.push_missed(frames);
                 if has_listeners {
                     let payload = self.stamper().with_offset(&packet.to_payload(), position);
                     events.add(recipient, payload);
@@ -392,18 +395,41 @@ impl Adapter {
     }
 
     /// The frames of a missed packet with its offset, encoded once for all clients that missed it.
-    fn replay_frames(&self, packet: &WindowPacket, recipient: &Recipient) -> Arc<Encoded> {
-        let position = packet.position;
-        let encode = || {
-            let payload = self.stamper().with_offset(&packet.to_payload(), position);
-            self.encode(Kind::Event, None, &payload).into_replay()
-        };
-        let Some(Recovery { replays, .. }) = &self.recovery else { return encode() };
-        let frames = replays.frames(position, recipient.outbox.limits().max_bytes as u64, encode);
-        if replays.needs_expiry_task() {
-            self.cluster.spawn(replays.clone().clear_when_idle());
+    /// Returns `None` if the client would refuse the packet.
+    fn replay_frames(&self, packet: &WindowPacket, recipient: &Recipient) -> Option<Arc<Encoded>> {
+        let stamped = || self.stamper().with_offset(&packet.to_payload(), packet.position);
+        let encode = |payload: Payload| self.encode(Kind::Event, None, &payload).into_replay();
+        let shared = self.recovery.as_ref().and_then(|Recovery { replays, .. }| {
+            let max_bytes = recipient.outbox.limits().max_bytes as u64;
+            let is_for_all =
+                |payload: &Payload| self.cluster.packet_limits().check(payload).is_ok();
+            let frames = replays.frames(packet.position, max_bytes, || {
+                Some(stamped()).filter(is_for_all).map(encode)
+            });
+            if replays.needs_expiry_task() {
+                self.cluster.spawn(replays.clone().clear_when_idle());
+            }
+            frames
+        });
+        shared.or_else(|| Some(stamped()).filter(|it| self.may_replay(it, recipient)).map(encode))
+    }
+
+    /// A stored packet can exceed the limits if it was emitted under other ones. Its client would
+    /// close the connection, recover, and get the same packet again.
+    fn may_replay(&self, stamped: &Payload, recipient: &Recipient) -> bool {
+        static WARNINGS: WarningLimit = WarningLimit::new();
+        let limits = self.cluster.packet_limits().raised_by(recipient.outbox.parser_limits());
+        let Err(error) = limits.check(stamped).map_err(ErrorKind::from) else { return true };
+        if WARNINGS.admit(error.as_str()) {
+            let event = stamped.event_name().unwrap_or_default();
+            warn!(
+                namespace = &*self.name,
+                event = shorten(&event),
+                %error,
+                "a recovery skips a stored packet that the client would refuse"
+            );
         }
-        frames
+        false
     }
 
     /// The parts of a packet that a socket missed. `last_key` is the key of the last part that its

@@ -42,19 +42,20 @@ impl ReplayCache {
         Self { max_bytes, cached: Mutex::default() }
     }
 
-    /// The frames of the packet at `position`. Calls `encode` if they are not cached.
+    /// The frames of the packet at `position`. Calls `encode` if they are not cached, and returns
+    /// `None` if that refuses the packet.
     pub(in crate::adapter) fn frames(
         &self,
         position: LogPosition,
         outbox_bytes: u64,
-        encode: impl FnOnce() -> Arc<Encoded>,
-    ) -> Arc<Encoded> {
+        encode: impl FnOnce() -> Option<Arc<Encoded>>,
+    ) -> Option<Arc<Encoded>> {
         let mut cached = self.cached();
         cached.lookups += 1;
         if let Some(frames) = cached.frames.get(&position) {
-            return frames.clone();
+            return Some(frames.clone());
         }
-        let frames = encode();
+        let frames = encode()?;
         cached.bytes += frames.frames().len() as u64;
         cached.frames.insert(position, frames.clone());
         while cached.bytes > self.max_bytes.min(outbox_bytes)
@@ -62,7 +63,7 @@ impl ReplayCache {
         {
             cached.bytes -= oldest.frames().len() as u64;
         }
-        frames
+        Some(frames)
     }
 
     /// Whether the caller must start a task that runs [`clear_when_idle`](Self::clear_when_idle).
@@ -107,7 +108,7 @@ mod tests {
         let payload = Payload { json: r#"["m"]"#.into(), attachments: Vec::new() };
         replays.frames(position(index), u64::MAX, || {
             made = true;
-            Encoded::packet(Kind::Event, "/", None, &payload)
+            Some(Encoded::packet(Kind::Event, "/", None, &payload))
         });
         made
     }

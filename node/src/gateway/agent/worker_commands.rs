@@ -1,6 +1,7 @@
 //! Passes each frame of a worker to the part that carries it out, and finishes the pending steps.
 
 use super::WorkerAgent;
+use super::actions::packet_check::admit_packet;
 use super::actions::room_changes::{confirm_earlier_changes, finish_barrier, finish_rooms};
 use super::cores::action_order::Mark;
 use super::cores::link_phase::LinkStep;
@@ -99,6 +100,9 @@ impl WorkerAgent {
 
     fn run_frame(&mut self, frame: WorkerFrame) {
         self.data.handle_frame(&mut self.link, &frame);
+        if frame.command.as_ref().is_some_and(|command| !admit_packet(&mut self.link, command)) {
+            return;
+        }
         let Self { link, channels, requests, listing, actions, server_events, load, .. } = self;
         let is_repeated = |call| link.hello.calls.as_ref().is_some_and(|it| call <= it.sent);
         match frame.command {

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 
 use super::{ArrivalToken, SocketNumber};
 use crate::adapter::EmitFlags;
-use crate::protocol::socketio::{Elements, Payload, to_well_formed};
+use crate::protocol::socketio::{Elements, ParserLimits, Payload, to_well_formed};
 use crate::server::ConnectError;
 use crate::server::room_names::{name_for_worker, to_join, to_select};
 use crate::state::{SessionEdit, SessionFilter, SocketId, TextPatch};
@@ -74,6 +74,9 @@ pub(crate) struct Hello {
     /// The namespaces that the worker serves, or `*` for any. Empty if it does not say.
     #[serde(default)]
     pub(crate) namespaces: Vec<String>,
+    /// Where these limits exceed the node's settings, they apply to the worker's emits and acks.
+    #[serde(default)]
+    pub(crate) parser_limits: ParserLimits,
     /// The language and version of the worker's package.
     #[serde(default)]
     pub(crate) package: Option<String>,

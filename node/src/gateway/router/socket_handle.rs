@@ -140,7 +140,7 @@ impl SocketHandle {
                 socket.disconnect(false);
             }
             SocketStep::Act(action) => match *action {
-                SocketAction::Emit { event, .. } => drop(socket.emit_payload(event)),
+                SocketAction::Emit { event, .. } => drop(socket.emit_with_checked_limits(event)),
                 SocketAction::Rooms { rooms, joins: true, .. } => drop(socket.join(rooms)),
                 SocketAction::Rooms { rooms, joins: false, .. } => drop(socket.leave(rooms)),
                 SocketAction::Disconnect { close } => drop(socket.disconnect(close)),

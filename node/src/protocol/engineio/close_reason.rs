@@ -125,7 +125,7 @@ impl CloseCause {
     /// panic.
     pub(crate) fn concerns_operator(self) -> bool {
         matches!(self, Self::MessageTooLong | Self::PostTooLong | Self::HandlerPanicked)
-            || matches!(self, Self::Server(ServerCause::TooManyAttachments | ServerCause::TooDeep))
+            || matches!(self, Self::Server(cause) if cause.is_packet_limit())
             || self.reason() == CloseReason::SlowConsumer
     }
 
@@ -138,12 +138,11 @@ impl CloseCause {
     /// Whether the cause passes, so that the client must come back. The others are decisions of the
     /// application or the client, or mistakes of the client.
     pub(crate) fn expects_return(self) -> bool {
-        use ServerCause::{
-            ConnClosed, Disconnected, ProtocolError, TooDeep, TooManyAttachments, Unspecified,
-        };
+        use ServerCause::{ConnClosed, Disconnected, ProtocolError, Unspecified};
         match self {
             Self::Server(ConnClosed | Disconnected) => false,
-            Self::Server(ProtocolError(_) | TooManyAttachments | TooDeep) => false,
+            Self::Server(ProtocolError(_)) => false,
+            Self::Server(cause) if cause.is_packet_limit() => false,
             Self::Server(Unspecified(reason)) => {
                 matches!(reason, CloseReason::ServerShutdown | CloseReason::SlowConsumer)
             }
@@ -255,9 +254,11 @@ pub(crate) enum ServerCause {
     TokenKeysUnavailable,
     #[error("the client's token is not valid yet")]
     TokenTooEarly,
-    #[error("a packet exceeded the limit of 10 attachments or placeholders (1000 with msgpack)")]
+    #[error("a packet exceeded socketio.max_attachments, or repeated too many placeholders")]
     TooManyAttachments,
-    #[error("a packet exceeded the limit of 127 levels of nesting")]
+    #[error("a packet exceeded socketio.max_elements")]
+    TooManyElements,
+    #[error("a packet exceeded 127 levels of nesting, or socketio.max_depth with binary data")]
     TooDeep,
     /// The reason depends on the error, which the server logs in a line of its own.
     #[error("the client broke a rule or a limit of Socket.IO")]
@@ -268,6 +269,10 @@ pub(crate) enum ServerCause {
 }
 
 impl ServerCause {
+    fn is_packet_limit(self) -> bool {
+        matches!(self, Self::TooManyAttachments | Self::TooManyElements | Self::TooDeep)
+    }
+
     /// Whether nothing has failed and nobody has turned the client away, so that the node can wait
     /// for the client's last events (`transport/connection/planned_close.rs`).
     pub(crate) fn is_planned(self) -> bool {
@@ -304,6 +309,7 @@ impl ServerCause {
             | Self::WorkerLost
             | Self::DataUnsaved
             | Self::TooManyAttachments
+            | Self::TooManyElements
             | Self::TooDeep
             | Self::KeptAdapter => CloseReason::ForcedClose,
             Self::Disconnected

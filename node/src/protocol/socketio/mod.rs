@@ -4,6 +4,7 @@
 //! - `Client` decides what a client may send, and when.
 //! - [`Payload`] carries the arguments of an event or ack, as JSON text with attachments.
 //!   Handlers, the log and the other nodes all use this form.
+//! - `PacketLimits` has the limits of an event or ack, in both directions.
 //! - `codec` is the default text form of packets. [`Parser`] is the interface for other formats,
 //!   such as [`Msgpack`].
 //! - `value/` converts payloads from and to Rust types, with serde.
@@ -14,6 +15,7 @@ pub(crate) mod codec;
 mod json;
 mod msgpack;
 mod packet;
+mod packet_limits;
 mod parser;
 mod payload;
 mod protocol_error;
@@ -27,6 +29,8 @@ pub use json::MAX_DEPTH;
 pub use json::surrogates::to_well_formed;
 pub use msgpack::Msgpack;
 pub use packet::{Body, Packet};
+pub use packet_limits::PacketLimits;
+pub(crate) use packet_limits::ParserLimits;
 pub use parser::{Decoder, OutgoingPacket, Parser, ParserChoice};
 pub use payload::{Elements, Payload};
 pub use protocol_error::ProtocolError;

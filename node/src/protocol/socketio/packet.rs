@@ -1,12 +1,14 @@
 //! A Socket.IO packet as the server receives it.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use bytestring::ByteString;
 
 use super::{Payload, ProtocolError, json};
 
-/// The most attachments that the official parser accepts in one packet.
-pub(super) const DEFAULT_MAX_ATTACHMENTS: u16 = 10;
+/// How many placeholders of a packet may refer to the same attachment as an earlier one.
+const MAX_REPEATED_PLACEHOLDERS: usize = 9;
 
 /// One packet, without its attachments. The protocol has seven packet types. Here the binary types
 /// are events and acks with attachments.
@@ -42,8 +44,7 @@ pub struct Body {
 
 impl Body {
     /// Checks that the text is a JSON array, and that each placeholder refers to one of the
-    /// attachments. Several may refer to the same one, but there may be at most ten placeholders,
-    /// or as many as there are attachments if that is more.
+    /// attachments. At most nine placeholders may repeat the number of an earlier one.
     pub fn parse(
         namespace: ByteString,
         id: Option<u64>,
@@ -101,9 +102,11 @@ pub(super) fn check_placeholders(text: &str, attachments: usize) -> Result<(), P
     if found.iter().any(|placeholder| placeholder.number >= attachments) {
         return Err(ProtocolError::IllegalPlaceholder);
     }
-    // With up to ten attachments, this limit allows at most ten copies of one attachment.
-    let max_placeholders = attachments.max(usize::from(DEFAULT_MAX_ATTACHMENTS));
-    if found.len() > max_placeholders {
+    if found.len() <= MAX_REPEATED_PLACEHOLDERS {
+        return Ok(());
+    }
+    let used: BTreeSet<usize> = found.iter().map(|placeholder| placeholder.number).collect();
+    if found.len() - used.len() > MAX_REPEATED_PLACEHOLDERS {
         return Err(ProtocolError::TooManyAttachments);
     }
     Ok(())

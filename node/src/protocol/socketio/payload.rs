@@ -57,11 +57,6 @@ impl Payload {
         event_name(&self.json)
     }
 
-    /// For valid JSON. In the usual form, this need not search for the end of the name.
-    pub(super) fn has_event_name(&self) -> bool {
-        self.json.starts_with("[\"") || self.event_name().is_some()
-    }
-
     /// The arguments of an event, without its name.
     pub fn args(&self) -> Elements<'_> {
         let mut elements = self.elements();

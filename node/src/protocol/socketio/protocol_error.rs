@@ -12,6 +12,9 @@ pub enum ProtocolError {
     IllegalAttachments,
     #[error("too many attachments")]
     TooManyAttachments,
+    /// The array of an event or ack is longer than `socketio.max_elements`.
+    #[error("too many elements")]
+    TooManyElements,
     #[error("attachments too large")]
     AttachmentsTooLarge,
     /// The `num` of a placeholder is not the number of an attachment.
@@ -62,6 +65,7 @@ impl ProtocolError {
             Self::UnknownType => "unknown type",
             Self::IllegalAttachments => "illegal attachments",
             Self::TooManyAttachments => "too many attachments",
+            Self::TooManyElements => "too many elements",
             Self::AttachmentsTooLarge => "attachments too large",
             Self::IllegalPlaceholder => "illegal placeholder",
             Self::IllegalId => "illegal id",
@@ -84,6 +88,7 @@ impl ProtocolError {
     pub(crate) fn close_cause(self) -> ServerCause {
         match self {
             Self::TooManyAttachments => ServerCause::TooManyAttachments,
+            Self::TooManyElements => ServerCause::TooManyElements,
             Self::PayloadTooDeep => ServerCause::TooDeep,
             error => ServerCause::ProtocolError(error.into()),
         }
@@ -99,6 +104,7 @@ impl From<ProtocolError> for CloseReason {
             ProtocolError::UnknownType
             | ProtocolError::IllegalAttachments
             | ProtocolError::TooManyAttachments
+            | ProtocolError::TooManyElements
             | ProtocolError::AttachmentsTooLarge
             | ProtocolError::IllegalPlaceholder
             | ProtocolError::IllegalId
@@ -123,12 +129,13 @@ mod tests {
     use super::*;
     use crate::protocol::engineio::CloseCause;
     use crate::protocol::socketio::MAX_DEPTH;
-    use crate::protocol::socketio::packet::DEFAULT_MAX_ATTACHMENTS;
 
     #[test]
     fn cause_of_a_limit_names_it_and_ends_the_connection_like_an_invalid_packet() {
         for (error, limit) in [
-            (ProtocolError::TooManyAttachments, format!(" {DEFAULT_MAX_ATTACHMENTS} attachments")),
+            (ProtocolError::TooManyAttachments, "socketio.max_attachments".to_owned()),
+            (ProtocolError::TooManyElements, "socketio.max_elements".to_owned()),
+            (ProtocolError::PayloadTooDeep, "socketio.max_depth".to_owned()),
             (ProtocolError::PayloadTooDeep, format!(" {MAX_DEPTH} levels")),
         ] {
             let cause = CloseCause::from(error.close_cause());

@@ -11,9 +11,11 @@ use tracing::warn;
 use crate::protocol::socketio::Payload;
 use crate::push::WARNINGS;
 use crate::push::call_error::CallError;
-use crate::push::calls::{Recipients, Write, ack_payload, idempotency_key, writes};
+use crate::push::calls::{
+    Recipients, Write, ack_payload, check_limits, check_writes, idempotency_key, writes,
+};
 use crate::push::fields::Field;
-use crate::server::EventFailure;
+use crate::server::{EventFailure, Io};
 use crate::state::Namespace;
 use crate::util::limits::shorten;
 
@@ -32,6 +34,12 @@ impl BackendAnswer {
         let idempotency_key = idempotency_key(&head.headers)?.cloned();
         let content = content(body, head.status);
         Ok(Self { idempotency_key, ..read_answer(content, namespace)? })
+    }
+
+    /// Checks the ack and the events against the limits of a packet.
+    pub(super) fn check_packets(&self, io: &Io) -> Result<(), CallError> {
+        check_limits(io.cluster().packet_limits(), &self.ack, "ack")?;
+        check_writes(io, &self.calls)
     }
 
     pub(super) fn refusal(status: StatusCode, wants_error_acks: bool) -> Self {

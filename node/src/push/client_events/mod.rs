@@ -222,9 +222,11 @@ impl ClientEvents {
         let status = head.status;
         if status.is_success() {
             let body = read_body(body, MAX_ANSWER_BYTES).await?;
-            return BackendAnswer::read(&head, &body, socket.namespace_name()).map_err(|error| {
-                Failure::new("answer", format!("its answer is invalid: {error}"))
-            });
+            return BackendAnswer::read(&head, &body, socket.namespace_name())
+                .and_then(|answer| answer.check_packets(&self.push.io).map(|()| answer))
+                .map_err(|error| {
+                    Failure::new("answer", format!("its answer is invalid: {error}"))
+                });
         }
         let is_temporary =
             matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);

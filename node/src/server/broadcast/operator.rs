@@ -59,6 +59,8 @@ pub struct Operator {
     is_by_rooms: bool,
     /// Two session filters contradict each other.
     has_contradiction: bool,
+    /// See [`with_checked_limits`](Self::with_checked_limits).
+    has_checked_limits: bool,
 }
 
 impl Operator {
@@ -70,6 +72,7 @@ impl Operator {
             timeout: DEFAULT_ACK_TIMEOUT,
             invalid: None,
             is_by_rooms: false,
+            has_checked_limits: false,
             has_contradiction: false,
         }
     }
@@ -83,6 +86,11 @@ impl Operator {
     pub(crate) fn mark_volatile(mut self) -> Self {
         self.target.mark_volatile();
         self
+    }
+
+    /// For the event of a worker, which the gateway has checked against that worker's limits.
+    pub(crate) fn with_checked_limits(self) -> Self {
+        Self { has_checked_limits: true, ..self }
     }
 
     pub(crate) fn with_target(self, target: Target) -> Self {
@@ -209,7 +217,7 @@ impl Operator {
     /// Sends an event that is encoded already, for example by
     /// [`Args::into_event`](crate::server::Args::into_event).
     pub fn emit_payload(mut self, payload: Payload) -> Agreed {
-        if let Err(error) = check_event(&payload) {
+        if let Err(error) = self.check(&payload, false) {
             return Agreed::refused(error);
         }
         if let Some(error) = self.invalid {
@@ -237,11 +245,19 @@ impl Operator {
         let target = self.take_selection();
         let checked = match self.invalid {
             Some(error) => Err(Error::filter(error)),
-            None => check_event(&payload),
+            None => self.check(&payload, true),
         };
         let sent = checked
             .map(|()| self.adapter.current_or_create().emit_with_ack(target, payload, self.flags));
         AckEmit::new(sent, self.timeout)
+    }
+
+    fn check(&self, event: &Payload, wants_ack: bool) -> Result<(), Error> {
+        check_event(event)?;
+        if !self.has_checked_limits {
+            self.adapter.check_limits(event, wants_ack)?;
+        }
+        Ok(())
     }
 
     fn payload(&self, event: &str, args: &impl Serialize) -> Result<Payload, Error> {

@@ -90,7 +90,9 @@ fn publish(
     );
     // The data is now one level deeper than in the client's packet.
     let packet = Payload::parse(text.into(), payload.attachments.clone())
-        .map_err(|_| Refusal(PublishOutcome::BadRequest, "the data is nested too deeply"))?;
+        .ok()
+        .filter(|packet| socket.adapter().check_limits(packet, false).is_ok())
+        .ok_or(Refusal(PublishOutcome::BadRequest, "the data is nested too deeply"))?;
     drop(socket.to(room).volatile().emit_payload(packet));
     Ok(())
 }

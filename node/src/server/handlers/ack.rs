@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
+use tracing::warn;
 
 use super::failure_ack::{EventFailure, INTERNAL_ERROR};
 use crate::adapter::Activity;
@@ -16,6 +17,7 @@ use crate::server::broadcast::receipts::EmitError;
 use crate::server::objects::handler_call::{AckOnce, Occasion};
 use crate::server::objects::socket_object::Socket;
 use crate::util::errors::ErrorKind;
+use crate::util::limits::WarningLimit;
 
 /// Counts an ack that the client waits for. A draining node keeps the connection open until this
 /// value is dropped, or until the cut-off of the drain. Other closes do not wait for it.
@@ -81,22 +83,43 @@ impl Ack {
     /// The answer also follows the events that other tasks of this node have emitted to the client,
     /// but it waits only about a second for those.
     ///
-    /// Returns an error only if the arguments cannot be written as JSON. `Ok` does not mean that
-    /// the client has received the answer.
+    /// Returns an error only if the arguments cannot be written as JSON, or exceed a limit such as
+    /// `socketio.max_elements`. `Ok` does not mean that the client has received the answer.
     pub fn send(self, args: impl Serialize) -> Result<(), EmitError> {
         if self.id.is_none() {
             self.send_pieces(&[], &[]);
             return Ok(());
         }
         let payload = to_payload(None, &args).map_err(EmitError::Encode)?;
-        self.send_payload(&payload);
+        self.check_limits(&payload).map_err(EmitError::Other)?;
+        self.send_pieces(&[&payload.json], &payload.attachments);
         Ok(())
     }
 
     /// Sends an answer that is encoded already: a JSON array of the arguments, and their
-    /// attachments.
+    /// attachments. If it exceeds a limit such as `socketio.max_elements`, the node logs a warning,
+    /// and the client gets the ack of a failed handler instead.
     pub fn send_payload(self, payload: &Payload) {
-        self.send_pieces(&[&payload.json], &payload.attachments);
+        static WARNINGS: WarningLimit = WarningLimit::new();
+        let Err(error) = self.check_limits(payload) else {
+            return self.send_pieces(&[&payload.json], &payload.attachments);
+        };
+        let socket = &self.guard.socket;
+        if WARNINGS.admit(error.as_str()) {
+            let sid = &socket.handshake().sid;
+            warn!(%sid, %error, "an ack was replaced by an error");
+        }
+        let failure = EventFailure::permanent("Failed", INTERNAL_ERROR);
+        if let Some(answer) = failure.ack_for(socket, || error_object(INTERNAL_ERROR)) {
+            self.send_pieces(&[&answer.json], &[]);
+        }
+    }
+
+    fn check_limits(&self, answer: &Payload) -> Result<(), ErrorKind> {
+        if self.is_wanted() {
+            self.guard.socket.adapter().cluster().packet_limits().check(answer)?;
+        }
+        Ok(())
     }
 
     /// Sends the arguments of an event back as the answer, without decoding them.

@@ -162,6 +162,14 @@ impl Io {
         (mode, self.recovery_of(name, mode, asked.recovery))
     }
 
+    /// Whether the namespace has recovery, or would get it from the settings if it were created.
+    pub(crate) fn has_recovery(&self, name: &str) -> bool {
+        if let Some(namespace) = self.namespace(name) {
+            return namespace.adapter.recovery().is_some();
+        }
+        self.recovery_of(name, self.configured_delivery(name).unwrap_or_default(), None).is_some()
+    }
+
     /// The recovery of a new namespace. `asked` is that of the application.
     fn recovery_of(
         &self,

@@ -85,6 +85,14 @@ impl Socket {
     /// Sends an event that is encoded already, for example by
     /// [`Args::into_event`](crate::server::Args::into_event).
     pub fn emit_payload(&self, payload: Payload) -> Agreed {
+        match self.adapter().check_limits(&payload, false) {
+            Ok(()) => self.emit_with_checked_limits(payload),
+            Err(error) => Agreed::refused(error),
+        }
+    }
+
+    /// Also for the event of a worker, which the gateway has checked against that worker's limits.
+    pub(crate) fn emit_with_checked_limits(&self, payload: Payload) -> Agreed {
         if let Err(error) = check_event(&payload) {
             return Agreed::refused(error);
         }

@@ -46,6 +46,14 @@ error_kinds! {
     Reserved: "reserved event name",
     /// The arguments, or the value for a session, cannot be written as JSON.
     Encode: "arguments cannot be encoded",
+    /// The packet has more arguments than `socketio.max_elements` allows. The name of an event
+    /// counts as an element, and so does the offset that recovery appends.
+    TooManyElements: "the packet exceeds socketio.max_elements, which counts the arguments, the \
+                      event's name and the offset of recovery; pass a long list as one argument",
+    /// The packet has more binary values than `socketio.max_attachments`.
+    TooManyAttachments: "the packet has more binary values than socketio.max_attachments",
+    /// The packet has binary values, and more levels of nesting than `socketio.max_depth`.
+    PacketTooDeep: "the packet has binary values, and is nested deeper than socketio.max_depth",
     /// The session filter is empty, or is not an object of strings, numbers, booleans and `null`.
     Filter: "invalid session filter",
     /// The session would be longer than `session.max_bytes`.

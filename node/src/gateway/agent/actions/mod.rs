@@ -3,6 +3,7 @@
 pub(super) mod data_with_rooms;
 pub(super) mod last_changes;
 pub(super) mod numbered_calls;
+pub(super) mod packet_check;
 pub(super) mod repeated_calls;
 pub(super) mod room_changes;
 pub(super) mod used_namespace;

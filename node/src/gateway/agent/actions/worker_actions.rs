@@ -271,7 +271,7 @@ impl Actions {
                     let step = link.pending.order.last() + 1;
                     link.pending.order.note_packet(&operator.target().rooms, step);
                 }
-                let operator = with_flags(operator, flags);
+                let operator = with_flags(operator, flags).with_checked_limits();
                 let name = namespace.adapter.name().clone();
                 if request == 0 && logs_volatile {
                     let emit = operator.emit_payload(event);

@@ -1,12 +1,11 @@
 //! Limits the memory that one client can make the server use.
 
-use crate::protocol::socketio::packet::DEFAULT_MAX_ATTACHMENTS;
+use crate::protocol::socketio::PacketLimits;
 
 /// The limits on what one client can make the server keep in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The number of attachments of one packet.
-    pub max_attachments: u16,
+    pub packets: PacketLimits,
     /// The number of namespaces that one connection is in, or has asked for. The server refuses
     /// further ones (see [`check_limits`](super::Client::check_limits)).
     pub max_namespaces: u16,
@@ -22,13 +21,13 @@ pub struct Limits {
 }
 
 impl Default for Limits {
-    /// The number of attachments is the limit of the official parser. Their total size is ten
+    /// The limits of a packet are those of the official parser. The size of its attachments is ten
     /// times the default of `engine.max_payload_bytes`. An idle connection takes 5 KiB with one
     /// socket, so a client in all these namespaces takes less than 50 MiB. Dynamic namespaces take
     /// more, and have a lower limit in `server/connection/`.
     fn default() -> Self {
         Self {
-            max_attachments: DEFAULT_MAX_ATTACHMENTS,
+            packets: PacketLimits::OFFICIAL,
             max_namespaces: 10_000,
             max_attachment_bytes: 10_000_000,
             max_early_packets: 4096,
@@ -44,14 +43,15 @@ impl Limits {
     ///
     /// The exception: all events before the answer to a CONNECT share the size of one message (at
     /// least 1 MB), attachments included. Middleware has not accepted their client yet.
-    pub(crate) fn for_payloads(max_payload_bytes: usize) -> Self {
+    pub(crate) fn for_payloads(max_payload_bytes: usize, packets: PacketLimits) -> Self {
         let limits = Self::default();
         let message = u32::try_from(max_payload_bytes).unwrap_or(u32::MAX);
-        let event = message.saturating_mul(u32::from(limits.max_attachments));
+        let event_size = |it: PacketLimits| message.saturating_mul(u32::from(it.max_attachments));
         Self {
-            max_attachment_bytes: limits.max_attachment_bytes.max(event),
+            packets,
+            max_attachment_bytes: limits.max_attachment_bytes.max(event_size(packets)),
             max_early_bytes: limits.max_early_bytes.max(message),
-            max_welcomed_bytes: limits.max_welcomed_bytes.max(event),
+            max_welcomed_bytes: limits.max_welcomed_bytes.max(event_size(PacketLimits::OFFICIAL)),
             ..limits
         }
     }

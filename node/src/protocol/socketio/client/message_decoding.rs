@@ -51,8 +51,8 @@ impl Client {
                 self.attachments.handle_part(part, self.limits.max_attachment_bytes as usize)
             }
         };
-        match decoded {
-            Ok(decoded) => decoded.map(|(packet, parts)| Received { packet, parts }),
+        match decoded.and_then(|decoded| decoded.map(|it| self.check_depth(it)).transpose()) {
+            Ok(received) => received,
             Err(error) => {
                 // Its type is unknown, and nearly all such messages are events.
                 metrics::DROPS_EVENT_REFUSED.add(1);
@@ -67,7 +67,8 @@ impl Client {
         text: &ByteString,
     ) -> Result<Option<(Packet, Vec<Bytes>)>, ProtocolError> {
         self.attachments.check_none_awaited()?;
-        let mut packet = codec::parse(text, usize::from(self.limits.max_attachments))?;
+        let mut packet = codec::parse(text, usize::from(self.limits.packets.max_attachments))?;
+        self.check_elements(&packet)?;
         if self.revision == Revision::V3
             && let Packet::Connect { namespace, auth } = &mut packet
         {
@@ -76,6 +77,20 @@ impl Client {
             *namespace = v4::name(namespace);
         }
         Ok(self.attachments.handle_packet(packet))
+    }
+
+    fn check_elements(&self, packet: &Packet) -> Result<(), ProtocolError> {
+        let (Packet::Event(body) | Packet::Ack(body)) = packet else { return Ok(()) };
+        Ok(self.limits.packets.check_elements(body.json())?)
+    }
+
+    /// Like the official parser, checks the depth only when all attachments have arrived.
+    fn check_depth(&self, decoded: (Packet, Vec<Bytes>)) -> Result<Received, ProtocolError> {
+        let (packet, parts) = decoded;
+        if let Packet::Event(body) | Packet::Ack(body) = &packet {
+            self.limits.packets.check_depth(body.json(), parts.len())?;
+        }
+        Ok(Received { packet, parts })
     }
 
     /// Checks the result of a parser other than the default one.
@@ -95,9 +110,13 @@ impl Client {
         {
             return Err(ProtocolError::IllegalAttachments);
         }
-        if let Packet::Event(body) = &packet
-            && let Some(name) = event_name(body.json())
-        {
+        self.check_elements(&packet)?;
+        if let Packet::Event(body) = &packet {
+            // The official msgpack parser accepts an event without a name, which no handler gets.
+            let Some(name) = event_name(body.json()) else {
+                metrics::DROPS_EVENT_UNHANDLED.add(1);
+                return Ok(None);
+            };
             // The official msgpack parser accepts reserved names. Handlers of these events trust
             // that no client can send them.
             codec::check_unreserved(&name)?;

@@ -39,7 +39,7 @@ pub struct Client {
     namespaces: NamespaceMap<NamespaceEntry>,
     /// The number of namespaces that the client is in or has asked for. The others are
     /// [`DisconnectedByServer`](NamespaceState::DisconnectedByServer).
-    namespace_count: u32,
+    namespace_count: u16,
     /// How often the server has disconnected the client from a namespace. It wraps around.
     server_disconnects: u16,
     attachments: Attachments,
@@ -231,7 +231,7 @@ impl Client {
         if self.is_connect_too_long {
             return Err(ProtocolError::IllegalNamespace);
         }
-        if self.namespace_count > u32::from(self.limits.max_namespaces) {
+        if self.namespace_count > self.limits.max_namespaces {
             return Err(ProtocolError::TooManyNamespaces);
         }
         Ok(())
@@ -348,24 +348,14 @@ impl Client {
         let state = self.state_of(&body.namespace)?;
         let (namespace, id) = (body.namespace.clone(), body.id);
         let payload = body.into_payload(parts);
-        // The codec accepts an event without a payload. No handler can listen to it.
-        let has_name = payload.has_event_name();
         match state {
-            NamespaceState::Connected if has_name => {
-                Ok(Some(Output::Event { namespace, id, payload }))
-            }
-            NamespaceState::Connecting | NamespaceState::Provisional if has_name => {
+            NamespaceState::Connected => Ok(Some(Output::Event { namespace, id, payload })),
+            NamespaceState::Connecting | NamespaceState::Provisional => {
                 let is_provisional = state == NamespaceState::Provisional;
                 let early = self.early.get_or_insert_default();
                 early.reserve(&payload, is_provisional, &self.limits)?;
                 let event = Output::Event { namespace: namespace.clone(), id, payload };
                 early.waiting.entry(namespace).or_default().push(event);
-                Ok(None)
-            }
-            NamespaceState::Connecting
-            | NamespaceState::Provisional
-            | NamespaceState::Connected => {
-                metrics::DROPS_EVENT_UNHANDLED.add(1);
                 Ok(None)
             }
             NamespaceState::DisconnectedByServer(_) => {

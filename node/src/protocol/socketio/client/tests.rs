@@ -5,6 +5,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
+use crate::protocol::socketio::PacketLimits;
 use crate::protocol::socketio::msgpack::Msgpack;
 use crate::protocol::socketio::parser::{OutgoingPacket, Parser};
 
@@ -92,7 +93,7 @@ fn events_wait_for_the_answer_to_their_connect() {
     let (mut client, _) = new_client();
     text(&mut client, "0");
     text(&mut client, "0/chat,");
-    for packet in [r#"2/chat,["a"]"#, r#"2["b"]"#, r#"2/chat,7["c"]"#, "2/chat,"] {
+    for packet in [r#"2/chat,["a"]"#, r#"2["b"]"#, r#"2/chat,7["c"]"#] {
         assert_eq!(text(&mut client, packet), None, "{packet}");
     }
     client.handle_accepted("/chat");
@@ -278,6 +279,76 @@ fn invalid_packets_close() {
     }
 }
 
+/// Sends a packet in either format, and returns whether the client core passes it on.
+fn send_shaped(
+    packets: PacketLimits,
+    is_msgpack: bool,
+    kind: codec::Kind,
+    json: &str,
+    attachments: usize,
+) -> Result<(), ProtocolError> {
+    let limits = Limits::for_payloads(1_000_000, packets);
+    let decoder = is_msgpack.then(|| Msgpack.decoder());
+    let mut client = Client { limits, ..connected() }.with_decoder(decoder);
+    let parts = vec![Bytes::from_static(b"x"); attachments];
+    let messages = if is_msgpack {
+        let (namespace, id) = ("/", Some(1));
+        Msgpack.encode(&OutgoingPacket { kind, namespace, id, json, attachments: &parts })
+    } else {
+        let header = match attachments {
+            0 => (kind as u8).to_string(),
+            _ => format!("{}{attachments}-", kind as u8 + 3),
+        };
+        let text = Message::Text(format!("{header}1{json}").into());
+        [text].into_iter().chain(parts.into_iter().map(Message::Binary)).collect()
+    };
+    let output = messages.into_iter().find_map(|message| {
+        client.handle_message(message);
+        client.poll_output()
+    });
+    match output.expect("a complete packet has an output") {
+        Output::Close(error) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+#[test]
+fn packet_beyond_the_limits_of_its_connection_closes_with_either_parser() {
+    let raised = PacketLimits { max_attachments: 12, max_elements: 300, max_depth: 110 };
+    let long = |elements: u16| format!(r#"["a"{}]"#, ",0".repeat(usize::from(elements) - 1));
+    let deep = |depth: u16| {
+        let [open, close] = ["[", "]"].map(|bracket| bracket.repeat(usize::from(depth) - 1));
+        format!(r#"["a",{open}{{"_placeholder":true,"num":0}}{close}]"#)
+    };
+    for limits in [PacketLimits::OFFICIAL, raised] {
+        for kind in [codec::Kind::Event, codec::Kind::Ack] {
+            for is_msgpack in [false, true] {
+                let send =
+                    |json: String, parts| send_shaped(limits, is_msgpack, kind, &json, parts);
+                assert_eq!(send(long(limits.max_elements), 0), Ok(()));
+                let refused = send(long(limits.max_elements + 1), 0);
+                assert_eq!(refused, Err(ProtocolError::TooManyElements));
+                assert_eq!(send(deep(limits.max_depth), 1), Ok(()));
+                assert_eq!(send(deep(limits.max_depth + 1), 1), Err(ProtocolError::PayloadTooDeep));
+            }
+            let send = |parts: u16| send_shaped(limits, false, kind, r#"["a"]"#, parts.into());
+            assert_eq!(send(limits.max_attachments), Ok(()));
+            assert_eq!(send(limits.max_attachments + 1), Err(ProtocolError::TooManyAttachments));
+        }
+    }
+}
+
+#[test]
+fn msgpack_event_without_a_name_is_ignored() {
+    let mut client = connected().with_decoder(Some(Msgpack.decoder()));
+    for json in ["[]", "[null]"] {
+        let (kind, namespace) = (codec::Kind::Event, "/");
+        let packet = OutgoingPacket { kind, namespace, id: None, json, attachments: &[] };
+        client.handle_message(Msgpack.encode(&packet).remove(0));
+        assert_eq!(client.poll_output(), None, "{json}");
+    }
+}
+
 #[test]
 fn binary_packet_comes_with_its_attachments() {
     let mut client = connected();
@@ -326,11 +397,9 @@ fn acks_with_unknown_ids_are_passed_on() {
 }
 
 #[test]
-fn event_without_name_and_ack_without_id_are_ignored() {
+fn event_may_have_a_number_as_its_name_and_ack_without_id_is_ignored() {
     let mut client = connected();
     assert_eq!(text(&mut client, "2[7]"), event("/", None, "[7]"));
-    // An event without a name, and an ack without an id.
-    assert_eq!(text(&mut client, "2"), None);
     assert_eq!(text(&mut client, "3[1]"), None);
     assert_eq!(text(&mut client, r#"2["a"]"#), event("/", None, r#"["a"]"#));
 }
@@ -463,11 +532,14 @@ fn namespace_with_a_name_that_is_too_long_is_refused() {
 
 #[test]
 fn limits_grow_with_the_longest_message() {
-    assert_eq!(Limits::for_payloads(1_000_000), Limits::default());
-    assert_eq!(Limits::for_payloads(1024), Limits::default());
-    let large = Limits::for_payloads(50_000_000);
+    assert_eq!(Limits::for_payloads(1_000_000, PacketLimits::OFFICIAL), Limits::default());
+    assert_eq!(Limits::for_payloads(1024, PacketLimits::OFFICIAL), Limits::default());
+    let large = Limits::for_payloads(50_000_000, PacketLimits::OFFICIAL);
     assert_eq!((large.max_early_bytes, large.max_attachment_bytes), (50_000_000, 500_000_000));
-    assert_eq!(Limits::for_payloads(1 << 30).max_attachment_bytes, u32::MAX);
+    assert_eq!(
+        Limits::for_payloads(1 << 30, PacketLimits::OFFICIAL).max_attachment_bytes,
+        u32::MAX
+    );
 }
 
 #[test]

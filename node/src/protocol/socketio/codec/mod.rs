@@ -85,10 +85,9 @@ const MAX_NAMESPACE_BYTES: usize = 1024;
 /// With a parser other than the default one, only the size of a message limits their query.
 const MAX_QUERY_BYTES: usize = 8192;
 
-/// Parses one packet. The rules are those of socket.io-parser 4.2.7. For example, any packet type
-/// may have an id, and an event or ack without a payload gets an empty array. In addition, this
-/// parser limits the length of the namespace's name, the depth of the JSON and the number of
-/// placeholders.
+/// Parses one packet. The rules are those of socket.io-parser 4.2.8. For example, any packet type
+/// may have an id. In addition, this parser limits the length of the namespace's name, the depth of
+/// the JSON and the number of placeholders. The caller checks the other limits of `PacketLimits`.
 pub fn parse(text: &ByteString, max_attachments: usize) -> Result<Packet, ProtocolError> {
     let (kind, rest) = split_kind(text)?;
     let (attachments, rest) = match kind {
@@ -103,17 +102,15 @@ pub fn parse(text: &ByteString, max_attachments: usize) -> Result<Packet, Protoc
     let json = (!rest.is_empty()).then(|| text.slice_ref(rest));
     match kind {
         Kind::Connect => Ok(Packet::Connect { namespace, auth: check_object(json, false)? }),
+        Kind::ConnectError if json.is_none() => Err(ProtocolError::InvalidPayload),
         Kind::ConnectError => {
             Ok(Packet::ConnectError { namespace, error: check_object(json, true)? })
         }
         Kind::Disconnect if json.is_some() => Err(ProtocolError::InvalidPayload),
         Kind::Disconnect => Ok(Packet::Disconnect { namespace }),
         Kind::Event | Kind::BinaryEvent => {
-            let has_payload = json.is_some();
             let body = parse_body(namespace, id, json, attachments)?;
-            if has_payload {
-                check_event_name(&body)?;
-            }
+            check_event_name(&body)?;
             Ok(Packet::Event(body))
         }
         Kind::Ack | Kind::BinaryAck => {
@@ -201,8 +198,7 @@ fn parse_body(
     json: Option<ByteString>,
     attachments: usize,
 ) -> Result<Body, ProtocolError> {
-    let json = json.unwrap_or(const { ByteString::from_static("[]") });
-    Body::parse(namespace, id, json, attachments)
+    Body::parse(namespace, id, json.ok_or(ProtocolError::InvalidPayload)?, attachments)
 }
 
 fn check_event_name(body: &Body) -> Result<(), ProtocolError> {

@@ -57,7 +57,6 @@ fn connect_error_carries_an_object_or_a_string() {
         |error: &str| Packet::ConnectError { namespace: "/".into(), error: Some(error.into()) };
     assert_eq!(packet("4{}"), Ok(error("{}")));
     assert_eq!(packet("4\"no\""), Ok(error("\"no\"")));
-    assert_eq!(packet("4"), Ok(Packet::ConnectError { namespace: "/".into(), error: None }));
     assert_eq!(packet("4[]"), Err(ProtocolError::InvalidPayload));
 }
 
@@ -92,12 +91,10 @@ fn ack_is_any_array() {
 }
 
 #[test]
-fn event_or_ack_without_payload_is_tolerated() {
-    assert_eq!(packet("2"), Ok(Packet::Event(body("/", None, "[]", 0))));
-    assert_eq!(packet("25"), Ok(Packet::Event(body("/", Some(5), "[]", 0))));
-    assert_eq!(packet("2/b"), Ok(Packet::Event(body("/b", None, "[]", 0))));
-    assert_eq!(packet("37"), Ok(Packet::Ack(body("/", Some(7), "[]", 0))));
-    assert_eq!(packet("51-"), Ok(Packet::Event(body("/", None, "[]", 1))));
+fn event_ack_or_connect_error_without_payload_is_refused() {
+    for text in ["2", "25", "2/b", "2/b,", "3", "37", "51-", "61-7", "4"] {
+        assert_eq!(packet(text), Err(ProtocolError::InvalidPayload), "{text}");
+    }
 }
 
 #[test]
@@ -144,10 +141,10 @@ fn placeholders_must_be_in_range() {
 /// Each placeholder can take the memory of its attachment.
 #[test]
 fn placeholders_for_one_attachment_are_bounded() {
-    for kind in ["51-", "61-7"] {
+    for kind in ["51-", "61-7", "51000-"] {
         let with_placeholders = |count| {
             let placeholders = vec![r#"{"_placeholder":true,"num":0}"#; count].join(",");
-            packet(&format!(r#"{kind}["a",[{placeholders}]]"#))
+            parse(&format!(r#"{kind}["a",[{placeholders}]]"#).into(), 1000)
         };
         assert!(with_placeholders(10).is_ok());
         for count in [11, 33_000] {

@@ -1,6 +1,7 @@
 //! Works on JSON text without parsing it into values: checks it, finds the end of a value, and
 //! finds placeholders.
 
+mod depth;
 mod placeholder_search;
 pub(super) mod surrogates;
 
@@ -8,6 +9,7 @@ use smallvec::SmallVec;
 
 use super::ProtocolError;
 
+pub(super) use depth::has_value_deeper_than;
 pub(super) use placeholder_search::{Placeholders, placeholders, renumber};
 
 /// The maximum depth of nested arrays and objects, including the payload's own array. It is the

@@ -26,9 +26,8 @@ use serde::{Deserialize, Serialize, de};
 use serde_json::Value;
 
 use super::value_context::{attach, take_attachment};
-use crate::protocol::socketio::json;
 use crate::protocol::socketio::json::surrogates::{has_unpaired_surrogate, to_well_formed};
-use crate::protocol::socketio::packet::DEFAULT_MAX_ATTACHMENTS;
+use crate::protocol::socketio::{PacketLimits, json};
 
 /// The key of a binary object.
 pub(super) const KEY: &str = "_flotilla_binary";
@@ -144,7 +143,7 @@ pub(super) fn take_objects(text: &str, attachments: &mut Vec<Bytes>) -> String {
     if !has_valid_placeholders(text, attachments.len()) {
         return text.to_owned();
     }
-    let max_attachments = usize::from(DEFAULT_MAX_ATTACHMENTS);
+    let max_attachments = usize::from(PacketLimits::OFFICIAL.max_attachments);
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while attachments.len() < max_attachments

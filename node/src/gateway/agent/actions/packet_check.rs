@@ -1,0 +1,74 @@
+//! Refuses a worker's emit or ack that exceeds the limits of a packet, before it is sent or stored.
+
+use crate::gateway::agent::link::Link;
+use crate::gateway::agent::warnings::Refused;
+use crate::gateway::protocol::{SocketAction, SocketNumber, WorkerCommand, WorkerReply};
+use crate::protocol::socketio::Payload;
+use crate::server::ErrorKind;
+use crate::util::limits::shorten;
+
+enum OutgoingPacket<'a> {
+    /// `request` is 0 unless the worker waits for acks.
+    Event {
+        payload: &'a Payload,
+        request: u64,
+    },
+    Ack(&'a Payload),
+}
+
+/// Returns false, and warns the worker, if the command has a packet that exceeds a limit. The limits
+/// are the node's settings, or those of the application's own parser where they are higher.
+pub(crate) fn admit_packet(link: &mut Link, command: &WorkerCommand) -> bool {
+    let Some(packet) = packet_of(command) else { return true };
+    let limits = link.cluster.packet_limits().raised_by(link.hello.parser_limits);
+    let (checked, request) = match packet {
+        OutgoingPacket::Event { payload, request: 0 } => {
+            // The namespace is looked up only for an event that has no room for an offset.
+            let checked = limits.before_offset().check(payload).or_else(|exceeded| {
+                if has_recovery(link, command) { Err(exceeded) } else { limits.check(payload) }
+            });
+            (checked, 0)
+        }
+        OutgoingPacket::Event { payload, request } => (limits.check(payload), request),
+        OutgoingPacket::Ack(payload) => (limits.check(payload), 0),
+    };
+    let Err(error) = checked.map_err(ErrorKind::from) else { return true };
+    let problem = match packet {
+        OutgoingPacket::Event { payload, .. } => {
+            let name = payload.event_name().unwrap_or_default();
+            format!("the event {:?} was dropped: {error}", shorten(&name))
+        }
+        OutgoingPacket::Ack(_) => format!("an ack was dropped: {error}"),
+    };
+    link.warn(Refused::Request(request), error.as_str(), &problem);
+    link.outgoing.end_request(request, false);
+    false
+}
+
+fn packet_of(command: &WorkerCommand) -> Option<OutgoingPacket<'_>> {
+    match command {
+        WorkerCommand::Socket(_, SocketAction::Emit { event, request, .. })
+        | WorkerCommand::Selected(_, SocketAction::Emit { event, request, .. }) => {
+            Some(OutgoingPacket::Event { payload: event, request: *request })
+        }
+        WorkerCommand::Reply(_, WorkerReply::CheckEmit(emit)) => {
+            Some(OutgoingPacket::Event { payload: &emit.event, request: emit.request })
+        }
+        WorkerCommand::Reply(_, WorkerReply::Ack(answer, _)) => Some(OutgoingPacket::Ack(answer)),
+        WorkerCommand::Earlier(_, command) => packet_of(command),
+        _ => None,
+    }
+}
+
+fn has_recovery(link: &Link, command: &WorkerCommand) -> bool {
+    let of_socket = |number| {
+        link.sockets.get(number).is_some_and(|socket| socket.namespace.adapter.recovery().is_some())
+    };
+    match command {
+        WorkerCommand::Socket(number, _) => of_socket(*number),
+        WorkerCommand::Reply(number, _) => of_socket(SocketNumber(*number)),
+        WorkerCommand::Selected(selection, _) => link.gateway.io.has_recovery(&selection.namespace),
+        WorkerCommand::Earlier(socket, _) => link.gateway.io.has_recovery(&socket.namespace),
+        _ => false,
+    }
+}
