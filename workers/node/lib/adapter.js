@@ -3,6 +3,7 @@
 
 const { Adapter } = require("socket.io-adapter");
 const { debug } = require("./debug");
+const { PacketType } = require("./engine");
 const { flagBits, kindOfEmit, wholeMilliseconds } = require("./handle");
 const { Kind } = require("./kept-calls");
 const { behindGate, dropsLateEmit, gate } = require("./life-cycle");
@@ -290,10 +291,12 @@ class ClusterAdapter extends Adapter {
    */
   askClients(packet, options, complete, ack, own = this.#localRecipients(options)) {
     let answers = 0;
-    /** @param {unknown[]} args */
-    const answer = (args) => {
+    /** @param {unknown[]} received */
+    const answer = (received) => {
+      const args = this.#worker.revive(PacketType.ACK, received);
       answers += 1;
-      ack(args[0]);
+      // Socket.IO reports a timeout for an ack that the decoder rejects.
+      if (args) ack(args[0]);
     };
     const end = (/** @type {boolean} */ isComplete) => {
       if (isComplete) complete(answers);

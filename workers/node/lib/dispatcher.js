@@ -7,7 +7,7 @@ const { Adoptions } = require("./adoptions");
 const { Connect } = require("./connect-frame");
 const { CutHandlers } = require("./cut-handlers");
 const { reportDropped } = require("./dropped-events");
-const { Connection } = require("./engine");
+const { Connection, PacketType } = require("./engine");
 const { SocketHandle } = require("./handle");
 const { answerDataQuestion } = require("./large-data");
 const { Cause, Origin, Phase, end } = require("./life-cycle");
@@ -471,7 +471,7 @@ class Dispatcher {
   #checkNamespace([, q, name, auth]) {
     const { server } = this.worker;
     if (server._nsps.has(name)) return this.link.send("verdict", q, null);
-    server._checkNamespace(name, auth ?? {}, (/** @type {any} */ namespace) => {
+    server._checkNamespace(name, this.worker.revive(PacketType.CONNECT, auth) ?? {}, (/** @type {any} */ namespace) => {
       this.link.send("verdict", q, namespace ? null : "Invalid namespace");
       if (!namespace || !server._opts.cleanupEmptyChildNamespaces) return;
       // Socket.IO has created the namespace, and removes an empty one only when a socket leaves.
@@ -511,7 +511,7 @@ class Dispatcher {
     const handle = new SocketHandle(this, connection, connect);
     if (!isNew) this.adoptions.begin(handle);
     if (mustReconnect || (connection.readyState !== "open" && origin !== Origin.NEW)) handle.reconnect();
-    else connection.connect(handle, { ...auth });
+    else connection.connect(handle, { ...this.worker.revive(PacketType.CONNECT, auth) });
   }
 
   /** @param {any[]} frame */

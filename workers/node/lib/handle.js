@@ -227,10 +227,12 @@ class SocketHandle {
   }
 
   /**
-   * @param {unknown[]} args
+   * @param {unknown[]} received
    * @param {number} ack
    */
-  receive(args, ack) {
+  receive(received, ack) {
+    const args = this.worker.revive(PacketType.EVENT, received);
+    if (!args) return this.connection.close();
     // The node does not hold events back for ever while a middleware of the engine hangs.
     if (!this.socket) {
       this.reportDropped("socket_ended", args[0]);
@@ -286,7 +288,11 @@ class SocketHandle {
     if (id === undefined) return 0;
     return this.dispatcher.questions.ask(
       {
-        answer: (data) => this.socket._onpacket({ type: PacketType.ACK, id, data }),
+        answer: (received) => {
+          const data = this.worker.revive(PacketType.ACK, received);
+          if (data) this.socket._onpacket({ type: PacketType.ACK, id, data });
+          else this.connection.close();
+        },
         // Without a timeout, Socket.IO would keep the callback of an ack that the node has given up.
         end: () => timeout === undefined && this.socket.acks.delete(id),
       },

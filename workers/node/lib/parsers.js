@@ -8,7 +8,7 @@ const official = require("./official");
 /** @typedef {{ Encoder?: any, Decoder?: any }} Parser */
 
 const OWN_PARSER =
-  "The option parser cannot run, because the nodes encode and decode all packets. Clients would get the fields that it hides. " +
+  "The option parser cannot run, because the nodes encode and decode all packets. Only a reviver and the limits of the official Decoder work. " +
   "Remove the option, and convert values before you emit them and in your handlers. " +
   'For MessagePack, use socket.io-msgpack-parser, or set socketio.parser = "msgpack" on the nodes';
 
@@ -70,8 +70,7 @@ function standardInstance(type, name) {
   for (const inherited in base) methods.add(inherited);
   methods.delete("constructor");
   const isUnchanged = methods.values().every((method) => instance[method] === base[method]);
-  const converts = instance.replacer ?? instance.reviver ?? instance.opts?.reviver;
-  return isUnchanged && !converts && !instance.hasListeners?.("decoded") ? instance : undefined;
+  return isUnchanged && !instance.replacer && !instance.hasListeners?.("decoded") ? instance : undefined;
 }
 
 /** @param {Parser} parser */
@@ -117,4 +116,27 @@ function parserLimits(parser) {
   return Object.fromEntries(changed.map(([name, option]) => [name, whole(options[option])]));
 }
 
-module.exports = { checkParser, parserLimits, parserName };
+/**
+ * The nodes have decoded a client's packet without the application's reviver. So the returned function encodes the
+ * payload again, and lets the application's decoder read it.
+ * @param {Parser | undefined} parser the option of Socket.IO, which has passed `checkParser`
+ * @returns {(type: number, data: unknown) => any} returns nothing if the decoder rejects the packet
+ */
+function createReviver(parser) {
+  const sample = parser && standardInstance(parser.Decoder, "Decoder");
+  if (!parser || !(sample?.reviver ?? sample?.opts?.reviver)) return (_type, data) => data;
+  const encoder = new parser.Encoder();
+  return (type, data) => {
+    const decoder = new parser.Decoder();
+    let revived;
+    decoder.on("decoded", (/** @type {{ data: unknown }} */ packet) => (revived = packet.data));
+    try {
+      for (const part of encoder.encode({ type, nsp: "/", data })) decoder.add(part);
+    } catch {
+      return undefined;
+    }
+    return revived;
+  };
+}
+
+module.exports = { checkParser, createReviver, parserLimits, parserName };

@@ -15,7 +15,7 @@ const official = require("./official");
 const { warnOfOldEmitter } = require("./old-senders");
 const { isChosenServer, readOptions, role } = require("./options");
 const { checkAdapter } = require("./own-adapter");
-const { checkParser } = require("./parsers");
+const { checkParser, createReviver } = require("./parsers");
 const { filteringAdapters } = require("./session-api");
 const { setImmediate } = require("./timers");
 const { warn, warnOfIgnored } = require("./warnings");
@@ -79,6 +79,7 @@ class Server extends official.Server {
       worker.startByItself = (why) => worker.isStopped || this.#startByItself(why);
       noteServer(worker.startByItself);
       worker.server = this;
+      worker.revive = createReviver(common.parser);
       workersByServer.set(this, worker);
       worker.engine.opts = worker.givenOptions = common;
       this.eio = worker.engine;

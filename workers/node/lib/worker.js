@@ -117,6 +117,8 @@ class Worker {
   server;
   /** @type {(why: string) => unknown} set by the server. A refusal ends the process */
   startByItself = () => undefined;
+  /** @type {(type: number, data: unknown) => any} set by the server. Runs the reviver of its parser on a client's payload */
+  revive = (_type, data) => data;
   /** @type {(() => boolean) | undefined} set for a framework that listens before its startup hooks have finished */
   isApplicationReady;
   /** @type {(() => unknown) | undefined} set during `io.close()`. It can be called more than once */

@@ -141,6 +141,33 @@ test("a decoder that only passes limits to the official one is accepted, and its
   for (const plain of [undefined, parser, msgpackParser]) assert.deepEqual(parserLimits(plain), {});
 });
 
+test("a decoder's reviver reads auth, events and acks, as on the official server", async (t) => {
+  const reviver = (key, value) => {
+    if (key === "forbidden") throw new Error("a forbidden key");
+    return key === "at" ? new Date(value) : value;
+  };
+  const own = { ...parser, Decoder: parser.Decoder.bind(null, { reviver }) };
+  const http = createServer().listen(0, "127.0.0.1");
+  const control = new Server(http, { parser: own, flotilla: false });
+  t.after(() => control.close());
+  await once(http, "listening");
+  control.url = `http://127.0.0.1:${http.address().port}`;
+
+  for (const io of [control, await serve(t, cluster, { parser: own })]) {
+    const client = await connect(t, io.url, { auth: { at: 1 } });
+    const socket = await until("the socket", () => io.sockets.sockets.get(client.id));
+    client.on("when", (ack) => ack({ at: 3 }));
+    client.emit("note", { at: 2, file: Buffer.from("text") });
+    assert.deepEqual(await next(socket, "note"), { at: new Date(2), file: Buffer.from("text") });
+    assert.deepEqual(socket.handshake.auth, { at: new Date(1) });
+    assert.deepEqual(await ask(socket, "when"), { at: new Date(3) });
+    assert.deepEqual(await io.to(socket.id).timeout(40_000).emitWithAck("when"), [{ at: new Date(3) }]);
+    socket.on("note", assert.fail).on("error", () => {});
+    client.emit("note", { forbidden: true });
+    await next(client, "disconnect");
+  }
+});
+
 test("a server with its own parser throws, unless it runs without a cluster", (t) => {
   const hide = ({ data, ...packet }) => ({ ...packet, data: data.slice(0, 1) });
   const create = (own, flotilla = { url: cluster.nodes[0].workersUrl }) => new Server({ parser: own, flotilla });
@@ -148,10 +175,7 @@ test("a server with its own parser throws, unless it runs without a cluster", (t
     class extends Base {
       [method]() {}
     };
-  const converting = [
-    { ...parser, Encoder: parser.Encoder.bind(null, () => null) },
-    { ...parser, Decoder: parser.Decoder.bind(null, { reviver: () => null }) },
-  ];
+  const converting = [{ ...parser, Encoder: parser.Encoder.bind(null, () => null) }];
   for (const base of [parser, msgpackParser]) {
     class Hiding {
       encode(packet) {
