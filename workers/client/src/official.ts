@@ -17,7 +17,10 @@ interface PrivateManager {
   reconnect(): void;
 }
 
-const MAX_ATTACHMENTS = 10;
+/** The decoder has no options with msgpack, or before socket.io-parser 4.2.6. */
+interface PrivateDecoder {
+  opts?: { maxAttachments?: number; maxPayloadElements?: number };
+}
 
 const engineOf = (socket: Socket) => socket.io.engine as unknown as PrivateEngine;
 
@@ -70,12 +73,18 @@ export function hasBacklog(socket: Socket, packets: number, bytes: number): bool
   return writeBuffer.length > packets || (transport.ws?.bufferedAmount ?? 0) > bytes;
 }
 
-/** Whether the node would close the connection because of an event's size. Throws if the event cannot be encoded. */
+/**
+ * Whether the node would close the connection because of an event's size. Throws if the event cannot be encoded.
+ * The node does not announce its limits on attachments and elements, so those of the client's own parser count.
+ */
 export function isTooLarge(socket: Socket, data: unknown[]): boolean {
   // The long id leaves room for the real id, and for the packet type of Engine.IO.
   const parts: (string & ArrayBuffer)[] = socket.io["encoder"].encode({ type: 2, nsp: socket["nsp"], id: 1e9, data });
+  const decoder: PrivateDecoder | undefined = socket.io["decoder"];
+  const { maxAttachments = 10, maxPayloadElements = 100 } = decoder?.opts ?? {};
   return (
-    parts.length > 1 + MAX_ATTACHMENTS ||
+    parts.length > 1 + maxAttachments ||
+    data.length > maxPayloadElements ||
     parts.some((part) => (part.byteLength ?? new Blob([part]).size) > engineOf(socket)._maxPayload)
   );
 }

@@ -317,6 +317,7 @@ describe("send", () => {
       ["TooLarge", "say", "é".repeat(500)],
       ["TooLarge", "say", new Uint8Array(1001)],
       ["TooLarge", "say", Array(11).fill(new Uint8Array(1))],
+      ["TooLarge", "say", ...Array(100).fill(0)],
       ["BadEvent", "say", 1n],
       ["BadEvent", "say", cycle],
       ["BadEvent", "connect"],
