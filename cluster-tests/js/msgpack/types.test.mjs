@@ -44,7 +44,7 @@ for (const [mode, transports] of Object.entries(MODES)) {
     test("more binary values than the default parser allows are no matter", async (t) => {
       const client = await connect(t, three[2], { transports });
       const values = Array.from({ length: 500 }, (_, index) => Buffer.from([index & 0xff]));
-      assert.deepEqual(await client.ask("echo", ...values), values);
+      assert.deepEqual(await client.ask("echo", values), [values]);
     });
 
     // The official server is JavaScript, and hands on what it cannot hold here.

@@ -473,6 +473,9 @@ class Bridge:
 
     def close_room(self, room: object, namespace: str) -> None:
         names = [room_name(room)]
+        # python-socketio refuses this from version 5.17 on.
+        if self.registry.get(room, namespace) and hasattr(self.server.manager, "is_sid_room"):
+            raise ValueError("cannot close a sid room")
         if self._drops(Effect.LEAVE):
             return
         with self.registry.lock:

@@ -141,6 +141,15 @@ test("the last event comes before the disconnect, in both directions", async (t)
   }
 });
 
+test("an event that passes the middleware of its socket is handled before the disconnect behind it", async (t) => {
+  const [client, socket] = await pair(t, await serve(t), nodes[0].url);
+  const seen = [];
+  socket.use((_event, proceed) => proceed()).on("bye", () => seen.push("bye"));
+  client.emit("bye").disconnect();
+  await next(socket, "disconnect");
+  assert.deepEqual(seen, ["bye"]);
+});
+
 test("odd rooms, odd data and oversized packets do not end the link", async (t) => {
   const io = await serve(t);
   const [client, socket] = await pair(t, io, nodes[0].url);

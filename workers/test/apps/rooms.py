@@ -34,6 +34,22 @@ def block(file):
         time.sleep(0.01)
 
 
+def error_of(call):
+    """The text of the `ValueError` of a call, which may return a coroutine."""
+
+    async def finish(coroutine):
+        try:
+            await coroutine
+        except ValueError as error:
+            return str(error)
+
+    try:
+        result = call()
+    except ValueError as error:
+        return str(error)
+    return finish(result) if asyncio.iscoroutine(result) else None
+
+
 def prepare(sio, sid, step):
     """A step is the name of a method, its arguments, and perhaps its options. "$sid" is the caller's sid."""
     name, args, *options = step
@@ -49,6 +65,8 @@ def prepare(sio, sid, step):
         return lambda: bool(sio.start_background_task(prepare(sio, sid, args)))
     if name == "block":
         return lambda: block(*args)
+    if name == "fails":
+        return lambda: error_of(prepare(sio, sid, args))
     if name == "pid":
         return os.getpid
     target = sio.bridge.kept._manager if name.startswith("manager.") else sio

@@ -55,6 +55,11 @@ describe("recipients", { concurrency: 2 }, () => {
         ]);
       });
 
+      await t.test("the room of an own sid cannot be closed", async () => {
+        const [error] = await run(host, ["fails", ["close_room", [host.id]]], say("still", { to: host.id }));
+        assert.deepEqual([error, await heard(clients)], ["cannot close a sid room", [["still"], ["still"]]]);
+      });
+
       await t.test("a room whose name is false is not everybody", async () => {
         await run(host, ["enter_room", [host.id, 0]], say("zero", { room: 0 }), say("empty", { room: "" }));
         assert.deepEqual(await heard(clients), [["zero"], []]);
