@@ -1,4 +1,4 @@
-"""Passes a client's handshake through the middleware of an aiohttp application, and of all applications around it."""
+"""Passes the copy of a request through the middleware of an aiohttp application, and of all applications around it."""
 
 import asyncio
 import weakref
@@ -9,9 +9,9 @@ from aiohttp import http, streams, web
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
-from .environ import Environ
-from .middleware import NO_COOKIES, Replay, arrival_of
+from .environ import Environ, Headers, NodeRequest, Response, as_latin1
 from .patching import wrap
+from .replay import MAX_BODY_BYTES, Replay, RequestCopy, handling
 
 # The outer application of each sub-application by its id, because old versions cannot hash an application.
 _parents = weakref.WeakValueDictionary[int, web.Application]()
@@ -33,7 +33,7 @@ def watch_mounts() -> None:
 
 
 class Connection:
-    """Stands for the protocol, the transport and the writer of a request, and discards the response.
+    """Stands for the protocol, the transport and the writer of a request, and records the response.
 
     The mocks of aiohttp's test utilities would take 56 KiB more for each client.
     """
@@ -43,6 +43,10 @@ class Connection:
 
     def __init__(self, peername: tuple[str, int]) -> None:
         self.peername = peername
+        self.status = 500
+        self.headers: Headers = []
+        self.body = bytearray()
+        self._should_compress = False
 
     @property
     def transport(self) -> "Connection":
@@ -54,48 +58,64 @@ class Connection:
     def _ignore(self, *_args: object, **_options: object) -> None:
         pass
 
-    async def _discard(self, *_args: object, **_options: object) -> None:
-        pass
+    close = force_close = is_closing = enable_chunking = send_headers = _ignore
 
-    close = force_close = is_closing = enable_chunking = enable_compression = send_headers = _ignore
-    write = write_headers = write_eof = drain = _discard
+    def enable_compression(self, *_args: object, **_options: object) -> None:
+        self._should_compress = True
+
+    async def write_headers(self, status_line: str, headers: CIMultiDict[str]) -> None:
+        self.status = int(status_line.split()[1])
+        # The body stays uncompressed.
+        omitted = "content-encoding" if self._should_compress else None
+        self.headers = [(name, as_latin1(value)) for name, value in headers.items() if name.lower() != omitted]
+
+    async def write(self, chunk: bytes = b"", **_options: object) -> None:
+        if len(self.body) <= MAX_BODY_BYTES:
+            self.body.extend(chunk)
+
+    write_eof = drain = write
 
 
-def request_of(environ: Environ, path: str) -> web.Request:
-    raw = tuple(environ["asgi.scope"]["headers"])
-    headers = CIMultiDictProxy(CIMultiDict((name.decode(), value.decode()) for name, value in raw))
-    url = f"{path}?{environ['QUERY_STRING']}"
-    message = http.RawRequestMessage("GET", url, http.HttpVersion11, headers, raw, False, None, False, False, URL(url))
-    connection: Any = Connection(environ["asgi.scope"]["client"])
+def request_of(request: NodeRequest, path: str, connection: Any) -> web.Request:
+    raw = tuple((name.encode(), value.encode()) for name, value in request.headers.items())
+    headers = CIMultiDictProxy(CIMultiDict(request.headers))
+    url = f"{path}?{request.query}"
+    version = http.HttpVersion11
+    message = http.RawRequestMessage(request.method, url, version, headers, raw, False, None, False, False, URL(url))
     task: Any = asyncio.current_task()
-    scheme = environ["wsgi.url_scheme"]
-    return web.Request(message, streams.EMPTY_PAYLOAD, connection, connection, task, task.get_loop(), scheme=scheme)
+    loop = task.get_loop()
+    return web.Request(message, streams.EMPTY_PAYLOAD, connection, connection, task, loop, scheme=request.scheme)
 
 
-def aiohttp_replay(app: web.Application, resource: Any, warn: Callable[[str], None]) -> Replay:
+async def accept_websocket(environ: Environ) -> web.StreamResponse:
+    """The driver sends the head before the middleware gets the response. So only signals can add headers."""
+    response = web.StreamResponse(status=101)
+    await response.prepare(environ["aiohttp.request"])
+    return response
+
+
+def aiohttp_replay(app: web.Application, resource: Any) -> Replay:
     """`resource` is the route of Socket.IO. Its path gets the prefixes of the outer applications after `attach`."""
     watch_mounts()
 
-    async def replay(environ: Environ) -> int | None:
-        request = request_of(environ, resource.canonical)
+    async def replay(copy: RequestCopy) -> Response:
+        connection = Connection((copy.request.address, copy.request.port))
+        request = request_of(copy.request, resource.canonical, connection)
         outermost = app
         while (parent := _parents.get(id(outermost))) is not None:
             request = await with_domain(request, parent, outermost)
             outermost = parent
-        responses: list[web.StreamResponse] = []
-
-        async def handle() -> None:
+        copy.accept_websocket = accept_websocket
+        with handling(copy):
             try:
-                responses.append(await outermost._handle(request))
+                response = await outermost._handle(request)
             except web.HTTPException as refusal:
-                responses.append(refusal)
-
-        if (arrived := await arrival_of(handle())) is None:
-            return responses[0].status
-        if any(response.cookies or "set-cookie" in response.headers for response in responses):
-            warn(NO_COOKIES)
-        environ["aiohttp.request"] = arrived
-        return None
+                response = refusal
+        await response.prepare(request)
+        await response.write_eof()
+        # The head of an upgrade has left when middleware raises such a refusal.
+        status = max(connection.status, response.status)
+        return Response(status, connection.headers, bytes(connection.body))
 
     return replay
 

@@ -18,7 +18,7 @@ from flotilla_worker.payload import target_rooms
 from flotilla_worker.session import Filter
 from flotilla_worker.settings import NODE_WAIT
 
-from . import contexts, fronts, middleware, outermost, process, two_servers
+from . import fronts, outermost, process, two_servers
 from .base_server import BaseServer, prepare
 from .bridge import Bridge
 from .client_connections import kept_from_children
@@ -27,6 +27,7 @@ from .launch import launch
 from .listeners import Listener
 from .presence import AsyncPresence
 from .proxy import LINK_WAIT, AsyncProxy
+from .replay import current_copy
 from .sessions import Session
 from .settings import has_cluster, log, role
 from .signals import Service, hold
@@ -138,7 +139,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
             resource = next(resource for resource in app.router.resources() if resource.canonical == path)
             self._resources.append(resource)
             if not self.bridge.skips_middleware:
-                self.bridge.replay = aiohttp_replay(app, resource, self._warn_once)
+                self.bridge.replay = aiohttp_replay(app, resource)
             app.middlewares.insert(0, fronts.aiohttp_front(self.bridge.standby, resource))
             app.on_shutdown.insert(0, lambda _app: self.shutdown())
 
@@ -146,25 +147,23 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         """Replaces `handle_request` of python-engineio, which each web server calls."""
         assert self.bridge
         two_servers.check_use(self)
-        if (arrivals := middleware.arrivals.get()) is not None:
-            arrivals.append(args[0])
-            contexts.note_middleware()
-            if self.async_mode == "asgi":
-                return await middleware.answer_asgi_replay(*args)
-            return self.eio._async["make_response"]("200 OK", [], b"", {"tornado.handler": args[0]})
-        # Requests still arrive while the web server shuts down.
-        self._start("it has received a request for Socket.IO", may_restart=False)
+        copy = current_copy.get()
+        if not copy:
+            # Requests still arrive while the web server shuts down.
+            self._start("it has received a request for Socket.IO", may_restart=False)
         environ = self.eio._async["translate_request"](*args, **options)
         if inspect.isawaitable(environ):
             environ = await environ
         if not environ:
             return None
+        separate_underscores(environ)
+        if copy:
+            return await copy.answer_async(environ, *args)
         with kept_from_children(environ):
             deadline = time.monotonic() + LINK_WAIT
             while self._is_serving and not self.bridge.client_port and time.monotonic() < deadline:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
-            separate_underscores(environ)
-            return await self._proxy.forward(self.bridge.client_port, environ)
+            return await self._proxy.serve(self.bridge, environ, *args)
 
     async def emit(
         self,

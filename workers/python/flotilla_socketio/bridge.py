@@ -27,12 +27,13 @@ from flotilla_worker.standby_emits import StandbyEmits
 from . import trial
 from .contexts import inherit, running_context
 from .dispatcher import Dispatcher, Job, close_room_frame
+from .handshakes import Handshakes
 from .kept_manager import NO_QUEUE, KeptManager
-from .middleware import Replay
 from .parser_limits import parser_limits
 from .private_keys import PrivateKeys
 from .proxy import ClientPort
 from .registry import Registry
+from .replay import Replay
 from .serializers import check_serializer, decode_arguments, encode_arguments
 from .sessions import Session
 from .settings import keeps_adapter, log, reconnects_at_handover, session_keys, skips_middleware
@@ -90,9 +91,10 @@ class Bridge:
         namespaces = Namespaces(lambda: {*server.handlers, *server.namespace_handlers, *server.namespaces})
         self.emits = StandbyEmits(log)
         self.nodes = Nodes(namespaces, self.emits.calls, program_name())
-        self.settings_check = SettingsCheck(options)
+        self.settings_check = SettingsCheck(server, options)
         self.nodes.check_settings = self.settings_check.answer
-        self.nodes.extras["separate_sessions"] = True
+        self.nodes.extras.update(separate_sessions=True, allow_request=True, answers_requests=True)
+        self.handshakes = Handshakes(self, options)
         self.others = OtherApplications(lambda: events_of(server), log)
         self._link_reports = LinkReports(log)
         self.reconnects = reconnects_at_handover()
@@ -110,6 +112,7 @@ class Bridge:
         self.skips_middleware = skips_middleware()
         self.has_asgi_app = False
         self.node_path = "/socket.io/"
+        self.allows_eio3 = False
         self.is_started = self.has_ended = False
         self.standby = Standby(self)
         self.presence = Presence(log, can_await=server.is_asyncio_based())
@@ -197,6 +200,8 @@ class Bridge:
             self.standby.note_link(welcome, node.local_host)
             self.client_port = ClientPort.of(node.url, welcome)
             self.node_path = f"{self.client_port.path}/"
+            self.allows_eio3 = bool(welcome["settings"].get("engine.allow_eio3"))
+        self.handshakes.note_link(welcome)
         self.presence.note_link(welcome)
 
     def unlink(self) -> None:

@@ -10,11 +10,8 @@ from contextvars import Context, ContextVar, copy_context
 from flotilla_worker.dropped_effects import current_run
 
 from .environ import Environ
-from .middleware import arrivals
+from .replay import AFTER_MIDDLEWARE, current_copy
 from .socket import current
-
-# The key of `environ` for the variables with which a handshake has passed the HTTP middleware.
-AFTER_MIDDLEWARE = "flotilla.context"
 
 _inherited = ContextVar[Context | None]("flotilla_inherited", default=None)
 _probe = ContextVar[None]("flotilla_probe")
@@ -32,14 +29,8 @@ def running_context() -> Context:
 def inherit(context: Context) -> None:
     """Sets the application's variables to their values in `context`."""
     for variable, value in context.items():
-        if variable is not arrivals and variable is not current and variable is not current_run:
+        if variable is not current_copy and variable is not current and variable is not current_run:
             variable.set(value)
-
-
-def note_middleware() -> None:
-    """Called where the copy of a handshake arrives. The middleware resets its variables after that."""
-    if socket := current.get():
-        socket.environ[AFTER_MIDDLEWARE] = copy_context()
 
 
 def inherit_from_middleware(environ: Environ) -> None:

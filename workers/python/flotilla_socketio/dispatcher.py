@@ -14,7 +14,7 @@ from flotilla_worker.auth import is_for_application, visible_auth
 from flotilla_worker.codec import arguments
 from flotilla_worker.connect_frame import Connect
 from flotilla_worker.drains import Drains
-from flotilla_worker.failures import advice, is_temporary_status, should_retry
+from flotilla_worker.failures import advice, should_retry
 from flotilla_worker.life import CONNECTING, HANDOVER, LOST, SERVED, Cause, Origin, Phase
 from flotilla_worker.link_core import RELEASE_WAIT, Node
 from flotilla_worker.members import FIRST_ASK
@@ -34,11 +34,8 @@ from flotilla_worker.refusals import NodeWarning, send_refusal
 from flotilla_worker.settings import drain_seconds
 
 from .contexts import inherit, inherit_from_middleware
-from .environ import is_origin_allowed, keys_with_underscores
-from .middleware import PathReplay
+from .environ import Environ
 from .options import max_attachments
-from .outermost import drops_underscores
-from .port_proof import proven_keys
 from .serializers import json_module
 from .settings import log
 from .socket import RunningEvent, Socket, current, current_event, origin_of
@@ -65,10 +62,6 @@ REASONS = {
 }
 
 
-class UnavailableError(Exception):
-    """HTTP middleware has answered a handshake with a status whose cause can pass."""
-
-
 class Dispatcher:
     def __init__(self, bridge: "Bridge", outbox: Outbox, welcome: dict[str, Any]) -> None:
         self.outbox = outbox
@@ -84,6 +77,8 @@ class Dispatcher:
         self._registry = bridge.registry
         self._sockets: dict[int, Socket] = {}
         self._connections: dict[int, list[Socket]] = {}
+        # For each open connection: its `environ` as it was before any handler. It outlasts the connection's sockets.
+        self._environs: dict[int, Environ] = {}
         # The sockets whose sessions may have changed since the last message.
         self.touched: set[Socket] = set()
         # By the last frame `lease`.
@@ -151,6 +146,10 @@ class Dispatcher:
                 self._bridge.transports[number] = transport
             case ["closed", number, *_]:
                 self._bridge.transports.pop(number, None)
+                self._environs.pop(number, None)
+            case ["request", question, request, *_]:
+                job = partial(self._bridge.handshakes.answer, self.outbox, question, request)
+                self._bridge.runner.submit(object(), job, True, self._bridge.context.copy())
             case ["namespace", question, name, *_]:
                 self.outbox.send("verdict", question, None if self._has_namespace(name) else "Unable to connect")
             case ["answer", ask, args, count, *_] if ask in self._bridge.callbacks and self._allows(count):
@@ -290,19 +289,21 @@ class Dispatcher:
         if socket.phase not in CONNECTING:
             return
         current.set(socket)
+        refusal: Refusal | None
         should_return = False
         try:
-            refusal = None if socket.has_verdict else await self._check_handshake(socket)
-            if not refusal:
-                if not self._begin_connect(socket):
-                    return
+            if not (socket.has_verdict or await self._load_environ(socket)):
+                # The client's next handshake gets the application's response.
+                refusal, should_return = {"message": "Connection rejected by server"}, True
+            elif self._begin_connect(socket):
                 refusal = await self._connect(socket)
+            else:
+                return
         except Exception as error:
             refusal, should_return = {"message": "Internal error"}, should_retry(error)
-            if not isinstance(error, UnavailableError):
-                self.events.fail_connect(socket.number, LOGIN_FAILED, error)
-                outcome = advice(should_return, "socketio.exceptions.ConnectionRefusedError")
-                log.exception("the handler of 'connect' failed for socket %s. %s", socket.sid, outcome)
+            self.events.fail_connect(socket.number, LOGIN_FAILED, error)
+            outcome = advice(should_return, "socketio.exceptions.ConnectionRefusedError")
+            log.exception("the handler of 'connect' failed for socket %s. %s", socket.sid, outcome)
         with self._registry.lock:
             if socket.cause in (Cause.REFUSED, *LOST):
                 # The next worker runs `connect` again, so nothing of this run is sent.
@@ -324,32 +325,20 @@ class Dispatcher:
             if needs_verdict:
                 socket.send("accept")
 
-    async def _check_handshake(self, socket: Socket) -> Refusal | None:
-        socket.environ = self._registry.find_environ(socket)
-        if self._server.is_asyncio_based() and not socket.environ.get("flotilla.replayed") and not drops_underscores():
-            socket.environ |= keys_with_underscores(socket.environ)
-        if not is_origin_allowed(self._server.eio, socket.environ):
-            origin = socket.environ["HTTP_ORIGIN"]
-            self._bridge.warn_once("origin", f"a page of {origin!r} was refused. Add it to cors_allowed_origins")
-            return {"message": "Not an accepted origin"}
-        if self._bridge.replay and not socket.environ.get("flotilla.replayed"):
-            status = await self._bridge.replay(socket.environ)
-            if status and is_temporary_status(status):
-                self._bridge.warn_once(f"status {status}", f"HTTP middleware has answered a handshake with {status}")
-                raise UnavailableError
-            if status and not self._has_passed_port(socket):
-                log.info("HTTP middleware has refused socket %s with status %d", socket.sid, status)
-                return {"message": "Connection rejected by server", "data": {"status": status}}
-            socket.environ["flotilla.replayed"] = True
-        return None
-
-    def _has_passed_port(self, socket: Socket) -> bool:
-        """With ASGI and aiohttp, the copy must pass too, because handlers rely on the objects that middleware adds."""
-        port = self._bridge.client_port
-        keys = proven_keys(socket.connection, port.secret) if port else None
-        if keys is None or not isinstance(self._bridge.replay, PathReplay):
+    async def _load_environ(self, socket: Socket) -> bool:
+        """Returns false if the application's HTTP stack refuses the connection's handshake."""
+        if environ := self._registry.find_environ(socket):
+            socket.environ = environ
+            return True
+        environ = self._environs.get(socket.connection_number)
+        environ = environ or await self._bridge.handshakes.environ_for(socket.connection)
+        if not environ:
             return False
-        socket.environ |= keys
+        with self._registry.lock:
+            # The connection can have closed meanwhile.
+            if socket.number in self._sockets:
+                self._environs[socket.connection_number] = environ
+        socket.environ = dict(environ)
         return True
 
     def _begin_connect(self, socket: Socket) -> bool:
@@ -526,6 +515,7 @@ class Dispatcher:
             self._bridge.private_keys.note(socket)
 
     def save_data(self) -> None:
+        self._bridge.handshakes.expire()
         with self._registry.lock:
             while self.touched:
                 socket = self.touched.pop()

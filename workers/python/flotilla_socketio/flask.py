@@ -114,7 +114,7 @@ class SocketIO(flask_socketio.SocketIO):  # type: ignore[misc]
         self._register_presence()
         if app is None or not self.server.bridge:
             return
-        self.server.bridge.registry.extra_environ["flask.app"] = app
+        self.server.bridge.handshakes.extra_environ["flask.app"] = app
         # Flask-SocketIO keeps one session for all namespaces of a connection.
         self.server.bridge.nodes.extras["separate_sessions"] = False
         if self.manage_session:

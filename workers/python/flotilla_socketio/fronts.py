@@ -17,11 +17,12 @@ import h11
 
 from flotilla_worker.settings import log
 
-from . import middleware
+from .asgi_replay import find_path
 from .client_connections import keep_uvicorn_socket
 from .environ import Environ
 from .exchange import PART_BYTES, BrokenResponseError, Exchange, Head, Request
 from .proxy import body_length
+from .replay import current_copy
 from .standby import Outcome, Standby
 
 Message = dict[str, Any]
@@ -143,7 +144,7 @@ class ClientLeftError(Exception):
 
 async def serve_asgi(standby: Standby, own_path: str, scope: Message, receive: Receive, send: Send) -> bool:
     """Returns false if the application must answer."""
-    if scope["type"] == "lifespan" or IS_LOCAL in scope or middleware.arrivals.get() is not None:
+    if scope["type"] == "lifespan" or IS_LOCAL in scope or current_copy.get() is not None:
         return False
     if not is_for_front(standby, scope["path"], own_path):
         return False
@@ -206,7 +207,7 @@ class ASGIFront:
     def __init__(self, app: Any, server: Any) -> None:
         self.app = app
         self._standby: Standby = server.bridge.standby
-        self._own_path = middleware.find_path(app, server) or "/"
+        self._own_path = find_path(app, server) or "/"
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         if b"EIO=" in scope.get("query_string", b""):

@@ -84,9 +84,8 @@ class Launch:
         if role() == "job":
             return log.info("this process takes no clients, because FLOTILLA_ROLE is job")
         listeners.hook_waits(self._notice)
-        if server.is_asyncio_based():
-            outermost.watch_uvicorn()
-        elif not self._listener:
+        outermost.watch_uvicorn()
+        if not server.is_asyncio_based() and not self._listener:
             # A WSGI server loads its application before it waits.
             self._others.update(listener.address for listener in listeners.polled_listeners())
         self.expect_server()

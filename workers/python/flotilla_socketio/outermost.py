@@ -6,16 +6,28 @@ A mounted `ASGIApp` sees neither. But the call for the lifespan lasts as long as
 import asyncio
 import gc
 import sys
+import weakref
 from collections.abc import Callable, Iterator
 from types import FrameType, FunctionType
 from typing import Any, NamedTuple
 
 from . import two_servers, wrappers
+from .asgi_replay import ASGIReplay, Message, find_path
 from .fronts import ASGIFront
-from .middleware import ASGIReplay, Message, Replay, find_path
 from .patching import wrap
+from .replay import Replay
 
 _uvicorns: list[Any] = []
+_uvicorn_loops = weakref.WeakKeyDictionary[Any, asyncio.AbstractEventLoop]()
+
+
+class Host(NamedTuple):
+    """An ASGI application that a web server serves."""
+
+    app: Any
+    # The state of its lifespan.
+    state: Message
+    loop: asyncio.AbstractEventLoop
 
 
 class Lifespan(NamedTuple):
@@ -24,10 +36,10 @@ class Lifespan(NamedTuple):
     receive: Any
 
     @classmethod
-    def find(cls) -> "Lifespan | None":
-        """For the running event loop. A dispatcher can run the lifespans of its mounts in later tasks."""
+    def find(cls, loop: asyncio.AbstractEventLoop | None = None) -> "Lifespan | None":
+        """By default, for the running event loop. A dispatcher can run the lifespans of its mounts in later tasks."""
         # The default name of a task ends with a rising number.
-        tasks = sorted(asyncio.all_tasks(), key=lambda task: (len(task.get_name()), task.get_name()))
+        tasks = sorted(asyncio.all_tasks(loop), key=lambda task: (len(task.get_name()), task.get_name()))
         calls = (cls._of(frame) for task in tasks for frame in frames_of(task))
         return next(filter(None, calls), None)
 
@@ -70,6 +82,7 @@ def watch_uvicorn() -> None:
     def note(startup: Callable[..., Any]) -> Callable[..., Any]:
         def start(web_server: Any, *args: Any, **options: Any) -> Any:
             _uvicorns[:] = [*(web for web in _uvicorns if not web.should_exit), web_server]
+            _uvicorn_loops[web_server] = asyncio.get_running_loop()
             return startup(web_server, *args, **options)
 
         return start
@@ -83,6 +96,27 @@ def is_in_uvicorn() -> bool:
 
 def uvicorn_apps() -> list[object]:
     return [web.config.loaded_app for web in _uvicorns if not web.should_exit]
+
+
+def uvicorn_serving(server: Any) -> Host | None:
+    """Any thread may call it."""
+    for web in _uvicorns:
+        if not web.should_exit and wrappers.serves(web.config.loaded_app, server):
+            return Host(web.config.loaded_app, getattr(web.lifespan, "state", {}), _uvicorn_loops[web])
+    return None
+
+
+def lifespan_serving(server: Any) -> Host | None:
+    """For the other web servers. Any thread may call it."""
+    for loop in running_loops():
+        if (lifespan := Lifespan.find(loop)) and wrappers.serves(lifespan.app, server):
+            return Host(lifespan.app, lifespan.scope.get("state", {}), loop)
+    return None
+
+
+def running_loops() -> Iterator[asyncio.AbstractEventLoop]:
+    loops = [item for item in gc.get_objects() if issubclass(type(item), asyncio.AbstractEventLoop)]
+    return (loop for loop in loops if loop.is_running())
 
 
 def drops_underscores() -> bool:

@@ -4,10 +4,11 @@ That middleware may have used up the credentials, so the copy of such a handshak
 """
 
 import hmac
-from typing import Any
 from urllib.parse import quote, unquote
 
 HEADER = "flotilla-passed"
+# Counts only beside a valid proof. The web server may have taken the scheme from a proxy that the nodes do not trust.
+SCHEME_HEADER = "flotilla-scheme"
 
 
 def proof_for(user: object, secret: str) -> str:
@@ -16,9 +17,9 @@ def proof_for(user: object, secret: str) -> str:
     return f"{hmac.digest(secret.encode(), f'{HEADER}:{name}'.encode(), 'sha256').hex()}:{name}"
 
 
-def proven_keys(connection: dict[str, Any], secret: str) -> dict[str, str] | None:
+def proven_keys(headers: dict[str, str], secret: str) -> dict[str, str] | None:
     """Returns keys for the `environ`, or `None` without a valid proof."""
-    proof = str(connection["headers"].get(HEADER, ""))
+    proof = headers.get(HEADER, "")
     user = unquote(proof.partition(":")[2])
     if not (secret and proof.isascii() and hmac.compare_digest(proof, proof_for(user, secret))):
         return None

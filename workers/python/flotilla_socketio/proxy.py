@@ -1,4 +1,8 @@
-"""Passes the Socket.IO requests that reach the application's own port on to a node."""
+"""Passes the Socket.IO requests that reach the application's own port on to a node.
+
+Such a request has passed the middleware, and its response will pass it too. So the worker lets the engine check a
+handshake here, and keeps it. The node then asks this worker about it, which answers from memory.
+"""
 
 import asyncio
 import contextlib
@@ -6,12 +10,12 @@ import ipaddress
 import re
 import sys
 from collections.abc import Callable, Iterator
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote, urlsplit
 
 from websockets.asyncio.client import connect
 from websockets.datastructures import Headers as WebSocketHeaders
-from websockets.exceptions import WebSocketException
+from websockets.exceptions import InvalidStatus, WebSocketException
 from websockets.frames import CloseCode
 
 from flotilla_worker.forks import keep_from_children
@@ -20,10 +24,15 @@ from flotilla_worker.settings import NODE_WAIT
 from . import port_proof
 from .active_port import Address, address_in
 from .blocking_socket import BlockingWebSocket, Stream, open_stream
-from .environ import UNDERSCORE_HEADERS, Environ, as_latin1
+from .engine import Engine
+from .environ import UNDERSCORE_HEADERS, Environ, Headers, as_latin1
+from .kept_requests import KEPT_HEADER
+from .replay import with_context
 from .settings import log
 
-Headers = list[tuple[str, str]]
+if TYPE_CHECKING:
+    from .bridge import Bridge
+
 # The proxy sets these headers itself.
 OWN_HEADERS = ("connection", "keep-alive", "upgrade", "te", "transfer-encoding", "expect", "content-length")
 OWN_PREFIX = "flotilla-"
@@ -31,7 +40,17 @@ ORIGINAL_PREFIX = f"{OWN_PREFIX}original-"
 # What web servers give as the peer of a Unix socket.
 UNIX_PEERS = ("localhost", "<local>")
 FORWARDING_HEADERS = ("x-forwarded-for", "x-forwarded-proto")
-RESPONSE_HEADERS = ("content-type", "content-encoding", "set-cookie", "cache-control", "etag", "retry-after", "vary")
+# The engine and the middleware add their own headers to the node's response, so other headers could appear twice.
+RESPONSE_HEADERS = (
+    "cache-control",
+    "content-encoding",
+    "content-type",
+    "etag",
+    "location",
+    "retry-after",
+    "set-cookie",
+    "www-authenticate",
+)
 CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 # How websockets encodes a header depends on its version.
 HEADER_ENCODING = "latin-1" if b" \xe9" in WebSocketHeaders(probe="\xe9").serialize() else "utf-8"
@@ -54,7 +73,6 @@ NO_NODE = Response(
 TOO_LARGE = Response(
     "413 Content Too Large", [("Content-Type", "text/plain")], b"the body exceeds max_http_buffer_size"
 )
-PREFLIGHT = Response("204 No Content", [], b"")
 UNREACHED = (
     "clients at the application's port get 503, because the node's port %s:%d cannot be reached: %r. "
     "If a proxy or a container changes that port, set FLOTILLA_CLIENT_URL"
@@ -71,36 +89,42 @@ class ClientPort(NamedTuple):
     # With this proof, the node takes the last entry of each forwarding header as its peer, and gives handlers these
     # headers as they have arrived here.
     secret: str
+    # Names the link on which the node must ask about a kept handshake.
+    link: str
 
     @classmethod
     def of(cls, link_url: str, welcome: dict[str, Any]) -> "ClientPort":
         path = welcome["path"].rstrip("/")
         secret = welcome["proxy_secret"]
         if address := client_url():
-            return cls(*address, path, secret)
-        return cls(urlsplit(link_url).hostname or "", welcome["port"], welcome["tls"], path, secret)
+            return cls(*address, path, secret, welcome["link"])
+        return cls(urlsplit(link_url).hostname or "", welcome["port"], welcome["tls"], path, secret, welcome["link"])
 
     def target(self, environ: Environ) -> str:
         """The application may serve clients at another path than the nodes."""
-        file = environ["PATH_INFO"].rpartition("/")[2]
         query = environ.get("RAW_URI", "").partition("?")[2] or environ.get("QUERY_STRING", "")
         query = quote(as_sent(query, environ), "%&=+/:,;@", "latin-1", "replace")
-        return f"{self.path}/{quote(file) if file.endswith(('.js', '.map')) else ''}?{query}"
+        return f"{self.path}/{quote(script_name(environ))}?{query}"
 
     def websocket_url(self, environ: Environ) -> str:
         """Its host becomes the `Host` header. The connection goes to `host` and `port`."""
         host = quote(environ.get("HTTP_HOST") or "localhost", ":[]")
         return f"{'wss' if self.is_secure else 'ws'}://{host}{self.target(environ)}"
 
-    def request(self, environ: Environ, body: bytes) -> bytes:
+    def headers(self, environ: Environ, token: str | None) -> Headers:
+        """`token` is that of a kept handshake."""
+        headers = forwarded_headers(environ, self.secret)
+        return [*headers, (KEPT_HEADER, f"{self.link} {token}")] if token else headers
+
+    def request(self, environ: Environ, token: str | None, body: bytes) -> bytes:
         """With HTTP/1.0, the node answers without chunks and then closes."""
-        headers = [*forwarded_headers(environ, self.secret), ("content-length", str(len(body)))]
+        headers = [*self.headers(environ, token), ("content-length", str(len(body)))]
         lines = [f"{environ['REQUEST_METHOD']} {self.target(environ)} HTTP/1.0", *map(": ".join, headers), "", ""]
         return "\r\n".join(lines).encode("latin-1", "replace") + body
 
 
 # The ports whose last dial has failed.
-unreached_ports: set[ClientPort] = set()
+unreached_ports: set[tuple[str, int]] = set()
 
 
 def client_url() -> Address | None:
@@ -113,11 +137,39 @@ def dialling(node: ClientPort) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        if node not in unreached_ports:
-            unreached_ports.add(node)
+        if (node.host, node.port) not in unreached_ports:
+            unreached_ports.add((node.host, node.port))
             log.warning(UNREACHED, node.host, node.port, error)
         raise
-    unreached_ports.discard(node)
+    unreached_ports.discard((node.host, node.port))
+
+
+def script_name(environ: Environ) -> str:
+    """Empty unless the request is for the client's script, which only the nodes serve."""
+    file: str = environ["PATH_INFO"].rpartition("/")[2]
+    return file if file.endswith((".js", ".map")) else ""
+
+
+def engine_for(bridge: "Bridge", environ: Environ) -> Engine:
+    """Only the node knows whether its setting allows a foreign origin. Such a request is checked when the node asks."""
+    engine = Engine(bridge.server.eio, environ, is_origin_allowed=True)
+    if bridge.allows_eio3:
+        engine.allow_any_revision()
+    return engine
+
+
+def skips_engine(engine: Engine, environ: Environ) -> bool:
+    """python-engineio answers preflights, and knows neither the connections nor the script of the nodes."""
+    is_preflight = environ["REQUEST_METHOD"] == "OPTIONS"
+    return (engine.relies_on_setting or not is_preflight) and (engine.has_sid or bool(script_name(environ)))
+
+
+def passed_headers(response: Response, engine: Engine) -> Headers:
+    headers = [(name, value) for name, value in response.headers if name.lower() in RESPONSE_HEADERS]
+    if engine.relies_on_setting:
+        return headers + [pair for pair in response.headers if pair[0].lower().startswith(("access-control-", "vary"))]
+    is_compressed = any(name.lower() == "content-encoding" for name, _ in headers)
+    return [*headers, ("Vary", "Accept-Encoding")] if is_compressed else headers
 
 
 def as_sent(text: str, environ: Environ) -> str:
@@ -138,6 +190,7 @@ def forwarded_headers(environ: Environ, secret: str) -> Headers:
     headers.setdefault("x-forwarded-proto", scheme)
     headers["flotilla-proxy"] = secret
     headers[port_proof.HEADER] = port_proof.proof_for(environ.get("REMOTE_USER"), secret)
+    headers[port_proof.SCHEME_HEADER] = scheme
     return [(name, as_sent(value, environ)) for name, value in headers.items()]
 
 
@@ -175,8 +228,7 @@ def ip_address(peer: object) -> str:
         return "0.0.0.0"
 
 
-def websocket_headers(environ: Environ, secret: str) -> Headers:
-    headers = forwarded_headers(environ, secret)
+def websocket_headers(headers: Headers) -> Headers:
     raw = [(name, value.encode("latin-1", "replace")) for name, value in headers if name != "host"]
     return [(name, value.decode(HEADER_ENCODING, "replace")) for name, value in raw]
 
@@ -191,7 +243,14 @@ def parse_response(raw: bytes) -> Response:
     # The node has ended in the middle of the body.
     if body and length.isdecimal() and len(body) < int(length):
         return NO_NODE
-    return Response(status.partition(" ")[2], [pair for pair in headers if pair[0].lower() in RESPONSE_HEADERS], body)
+    return Response(status.partition(" ")[2], headers, body)
+
+
+def refusal_in(error: InvalidStatus) -> Response:
+    """The node's response to a WebSocket that it has not accepted."""
+    refusal = error.response
+    status = f"{refusal.status_code} {refusal.reason_phrase}"
+    return Response(status, [*refusal.headers.raw_items()], bytes(refusal.body or b""))
 
 
 def wants_websocket(environ: Environ) -> bool:
@@ -224,21 +283,34 @@ class AsyncProxy:
             # A web server that stops sends close frames to the WebSockets that are still open.
             await asyncio.wait(self._native_requests, timeout=CLOSE_WAIT)
 
-    async def forward(self, node: ClientPort | None, environ: Environ) -> Any:
+    async def serve(self, bridge: "Bridge", environ: Environ, *args: object) -> Any:
+        """`args` are those of `handle_request`."""
+        engine = engine_for(bridge, environ)
+
+        async def keep_and_forward(*_args: object) -> Any:
+            with bridge.handshakes.keeping(with_context(environ), engine) as token:
+                return await self._forward(bridge.client_port, environ, engine, token)
+
+        if skips_engine(engine, environ):
+            return await self._forward(bridge.client_port, environ, engine, None)
+        return await (keep_and_forward() if engine.relies_on_setting else engine.handle(keep_and_forward, *args))
+
+    async def _forward(self, node: ClientPort | None, environ: Environ, engine: Engine, token: str | None) -> Any:
         response = NO_NODE
-        if environ["REQUEST_METHOD"] == "OPTIONS":
-            response = PREFLIGHT
-        elif body_length(environ) > self._eio.max_http_buffer_size:
+        if body_length(environ) > self._eio.max_http_buffer_size:
             response = TOO_LARGE
         elif node:
-            with contextlib.suppress(*LINK_ERRORS, ValueError):
+            try:
                 if wants_websocket(environ):
-                    return await self._forward_websocket(node, environ)
-                response = await self._forward_http(node, environ)
-        answer = {"status": response.status, "headers": response.headers, "response": response.body}
-        return await self._eio._make_response(answer, environ)
+                    return await self._forward_websocket(node, environ, token)
+                response = await self._forward_http(node, environ, token)
+            except InvalidStatus as error:
+                response = refusal_in(error)
+            except (*LINK_ERRORS, ValueError):
+                pass
+        return await engine.respond(response.status, passed_headers(response, engine), response.body)
 
-    async def _forward_http(self, node: ClientPort, environ: Environ) -> Response:
+    async def _forward_http(self, node: ClientPort, environ: Environ, token: str | None) -> Response:
         body = b""
         while len(body) < body_length(environ):
             if not (part := await environ["wsgi.input"].read(body_length(environ) - len(body))):
@@ -250,20 +322,20 @@ class AsyncProxy:
         keep_from_children(writer.get_extra_info("socket"))
         self._closers.add(writer.close)
         try:
-            writer.write(node.request(environ, body))
+            writer.write(node.request(environ, token, body))
             return parse_response(await reader.read())
         finally:
             self._closers.discard(writer.close)
             writer.close()
 
-    async def _forward_websocket(self, node: ClientPort, environ: Environ) -> Any:
+    async def _forward_websocket(self, node: ClientPort, environ: Environ, token: str | None) -> Any:
         tls: dict[str, Any] = {"server_hostname": node.host} if node.is_secure else {}
         with dialling(node):
             upstream = await connect(
                 node.websocket_url(environ),
                 host=node.host,
                 port=node.port,
-                additional_headers=websocket_headers(environ, node.secret),
+                additional_headers=websocket_headers(node.headers(environ, token)),
                 user_agent_header=None,
                 compression=None,
                 max_size=None,
@@ -321,39 +393,59 @@ class BlockingProxy:
         for close in list(self._closers):
             close()
 
-    def forward(self, node: ClientPort | None, environ: Environ, start_response: Callable[..., object]) -> Any:
+    def serve(self, bridge: "Bridge", environ: Environ, start_response: Callable[..., object]) -> Any:
+        engine = engine_for(bridge, environ)
+
+        def keep_and_forward(*_args: object) -> Any:
+            with bridge.handshakes.keeping(dict(environ), engine) as token:
+                return self._forward(bridge.client_port, environ, start_response, engine, token)
+
+        if skips_engine(engine, environ):
+            return self._forward(bridge.client_port, environ, start_response, engine, None)
+        return keep_and_forward() if engine.relies_on_setting else engine.handle(keep_and_forward, start_response)
+
+    def _forward(
+        self,
+        node: ClientPort | None,
+        environ: Environ,
+        start_response: Callable[..., object],
+        engine: Engine,
+        token: str | None,
+    ) -> Any:
         response, upstream = NO_NODE, None
-        if environ["REQUEST_METHOD"] == "OPTIONS":
-            response = PREFLIGHT
-        elif body_length(environ) > self._eio.max_http_buffer_size:
+        if body_length(environ) > self._eio.max_http_buffer_size:
             response = TOO_LARGE
         elif node:
-            with contextlib.suppress(*LINK_ERRORS, ValueError):
+            try:
                 if wants_websocket(environ):
-                    upstream = self._dial(node, environ)
+                    upstream = self._dial(node, environ, token)
                 else:
-                    response = self._forward_http(node, environ)
+                    response = self._forward_http(node, environ, token)
+            except InvalidStatus as error:
+                response = refusal_in(error)
+            except (*LINK_ERRORS, ValueError):
+                pass
         if upstream:
             return self._relay(upstream, environ, start_response)
-        start_response(response.status, response.headers + self._eio._cors_headers(environ))
+        start_response(response.status, passed_headers(response, engine) + engine.cors_headers())
         return [response.body]
 
-    def _forward_http(self, node: ClientPort, environ: Environ) -> Response:
+    def _forward_http(self, node: ClientPort, environ: Environ, token: str | None) -> Response:
         body = environ["wsgi.input"].read(body_length(environ)) if body_length(environ) else b""
         with dialling(node):
             stream = open_stream(self._eio.async_mode, node.host, node.port, node.is_secure)
         self._closers.add(stream.interrupt)
         try:
-            stream.socket.sendall(node.request(environ, body))
+            stream.socket.sendall(node.request(environ, token, body))
             return parse_response(b"".join(iter(stream.read, b"")))
         finally:
             self._closers.discard(stream.interrupt)
             stream.socket.close()
 
-    def _dial(self, node: ClientPort, environ: Environ) -> BlockingWebSocket:
+    def _dial(self, node: ClientPort, environ: Environ, token: str | None) -> BlockingWebSocket:
         with dialling(node):
             stream = open_stream(self._eio.async_mode, node.host, node.port, node.is_secure)
-        headers = websocket_headers(environ, node.secret)
+        headers = websocket_headers(node.headers(environ, token))
         return BlockingWebSocket(self._eio, stream, node.websocket_url(environ), dict(headers))
 
     def _relay(self, upstream: BlockingWebSocket, environ: Environ, start_response: Callable[..., object]) -> Any:

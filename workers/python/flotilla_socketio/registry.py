@@ -8,7 +8,7 @@ from typing import Any
 from flotilla_worker.life import Origin
 from flotilla_worker.payload import room_name
 
-from .environ import Environ, environ_of
+from .environ import Environ
 from .socket import Socket
 
 
@@ -18,7 +18,6 @@ class Registry:
     def __init__(self, server: Any) -> None:
         # Guards all state of the sockets. No handler runs while it is held.
         self.lock = threading.RLock()
-        self.extra_environ: Environ = {}
         # A kept manager joins this list. Its class may subscribe to a channel for each room.
         self.managers = [server.manager]
         self._server = server
@@ -38,14 +37,12 @@ class Registry:
                 for room in (None, socket.sid, *socket.rooms.values()):
                     kept.basic_enter_room(socket.sid, socket.namespace, room, eio_sid=socket.eio_sid)
 
-    def find_environ(self, socket: Socket) -> Environ:
-        """The sockets of a connection share it."""
+    def find_environ(self, socket: Socket) -> Environ | None:
+        """The sockets of a connection share it. Returns `None` for the first."""
         with self.lock:
             known: list[Environ] = [self._server.environ.get(socket.eio_sid)]
             known += [other.environ for other in socket.siblings]
-            if environ := next(filter(None, known), None):
-                return environ
-            return environ_of(socket.connection, self._server.is_asyncio_based()) | self.extra_environ
+            return next(filter(None, known), None)
 
     def add(self, socket: Socket) -> None:
         with self.lock:

@@ -1,25 +1,27 @@
-"""Passes a client's handshake through the middleware and the signals of a Sanic application."""
+"""Passes the copy of a request through the middleware and the signals of a Sanic application."""
 
 from typing import Any
 
 from sanic import Sanic  # type: ignore[import-not-found]
+from sanic.compat import Header  # type: ignore[import-not-found]
 from sanic.http import Stage  # type: ignore[import-not-found]
 from sanic.models.server_types import ConnInfo  # type: ignore[import-not-found]
 
 from . import wrappers
-from .environ import Environ, header_pairs
-from .middleware import NO_COOKIES, PathReplay, Replay, arrival_of
+from .environ import NodeRequest, Response
+from .replay import FAILURE, MAX_BODY_BYTES, PathReplay, Replay, RequestCopy, handling
 
 
 class Connection:
-    """Stands for the transport and the stream of a request, and discards the response."""
+    """Stands for the transport and the stream of a request, and records the response."""
 
     request_body = None
     stage = Stage.HANDLER
 
-    def __init__(self, environ: Environ) -> None:
+    def __init__(self, request: NodeRequest) -> None:
         self.response: Any = None
-        self._peername = environ["asgi.scope"]["client"]
+        self.body = bytearray()
+        self._peername = (request.address, request.port)
 
     def get_extra_info(self, name: str, default: object = None) -> object:
         return self._peername if name == "peername" else default
@@ -29,8 +31,9 @@ class Connection:
         response.stream = self
         return response
 
-    async def send(self, _data: bytes, end_stream: bool) -> None:
-        pass
+    async def send(self, data: bytes, end_stream: bool) -> None:
+        if len(self.body) <= MAX_BODY_BYTES:
+            self.body.extend(data)
 
 
 class SanicReplay(PathReplay):
@@ -39,32 +42,28 @@ class SanicReplay(PathReplay):
         self._app = app
         self._hosts = route.extra.hosts or [None]
 
-    async def run(self, environ: Environ, path: str) -> int | None:
-        app, connection = self._app, Connection(environ)
-        target = f"{path}?{environ['QUERY_STRING']}".encode()
-        request = app.request_class(target, header_pairs(environ), "1.1", "GET", connection, app)
+    async def run(self, copy: RequestCopy, path: str) -> Response:
+        app = self._app
+        connection = Connection(copy.request)
+        target = f"{path}?{copy.request.query}".encode()
+        request = app.request_class(target, Header(copy.request.headers), "1.1", copy.request.method, connection, app)
         # Clients can reach the nodes under another host name than that of the route.
         if all(self._hosts) and request.headers.get("host") not in self._hosts:
             request.headers["host"] = self._hosts[0]
         request.stream = connection
         request.conn_info = ConnInfo(connection)
-        request.conn_info.ssl = environ["wsgi.url_scheme"] == "https"
-
-        async def handle() -> None:
+        request.conn_info.ssl = copy.request.is_secure
+        with handling(copy):
             type(request)._current.set(request)
             await app.dispatch(
                 "http.lifecycle.request", inline=True, fail_not_found=False, context={"request": request}
             )
             await app.handle_request(request)
-
-        arrived = await arrival_of(handle())
-        status: int = connection.response.status if connection.response else 500
-        if arrived is None or status >= 300:
-            return status
-        if "set-cookie" in connection.response.headers:
-            self.bridge.warn_once("cookies", NO_COOKIES)
-        environ["sanic.request"] = arrived
-        return None
+        if not (response := connection.response):
+            return FAILURE
+        headers = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in response.processed_headers]
+        body = bytes(connection.body or response.body or b"")
+        return copy.without_websocket_headers(Response(response.status, headers, body))
 
 
 def literal_path(route: Any) -> str | None:

@@ -16,7 +16,7 @@ from flotilla_worker.payload import target_rooms
 from flotilla_worker.session import Filter
 from flotilla_worker.settings import NODE_WAIT
 
-from . import fronts, process, two_servers, web_servers, wrappers
+from . import fronts, outermost, process, two_servers, web_servers, wrappers
 from .base_server import BaseServer, prepare
 from .blocking_link import BlockingUplink, park_in_child
 from .bridge import Bridge
@@ -30,7 +30,7 @@ from .sessions import Session
 from .settings import has_cluster, role
 from .signals import Service, hold
 from .threads import Threads, run_blocking
-from .wsgi_replay import ARRIVALS, answer_wsgi_replay, wsgi_replay
+from .wsgi_replay import answer_copy, copy_in, wsgi_replay
 
 # Seconds for which an emit lets the other greenlets run.
 EMIT_PAUSE = 0.01
@@ -96,7 +96,8 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
     def _inspect_apps(self) -> None:
         assert self.bridge
         served = self._served_apps or web_servers.served_apps()
-        self.bridge.settings_check.paths = wrappers.served_paths(self, served, wrappers.WSGI)
+        outer = [*outermost.uvicorn_apps(), *served]
+        self.bridge.settings_check.paths = wrappers.served_paths(self, outer, wrappers.WSGI)
         if not self.bridge.skips_middleware:
             self.bridge.replay = wsgi_replay(self, served)
 
@@ -145,14 +146,14 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
             return super().handle_request(environ, start_response)
         if not is_test_request.get():
             two_servers.check_use(self)
-        if ARRIVALS in environ:
-            return answer_wsgi_replay(environ, start_response)
+        if copy := copy_in(environ):
+            return answer_copy(copy, environ, start_response)
         self._start()
         pid = os.getpid()
         try:
             with kept_from_children(environ):
                 self._wait_until(lambda: bridge.client_port or not self._is_serving, LINK_WAIT)
-                return self._proxy.forward(bridge.client_port, environ, start_response)
+                return self._proxy.serve(bridge, environ, start_response)
         finally:
             # The child's web server would log that it cannot respond to the parent's client.
             park_in_child(self.eio, pid)

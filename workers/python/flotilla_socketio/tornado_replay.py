@@ -1,8 +1,9 @@
-"""Passes a client's handshake through the routers of Tornado, and through the application's subclass of the handler."""
+"""Passes the copy of a request through the routers of Tornado, and through the application's handler."""
 
 import asyncio
 import gc
 import re
+from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
@@ -11,8 +12,9 @@ from tornado import httpserver, httputil, routing, web  # type: ignore[import-no
 from flotilla_worker import ConfigurationError
 
 from . import process, wrappers
-from .environ import Environ, header_pairs
-from .middleware import NO_COOKIES, PathReplay, Replay, arrival_of
+from .environ import NodeRequest, Response, as_latin1
+from .patching import wrap
+from .replay import FAILURE, MAX_BODY_BYTES, PathReplay, Replay, RequestCopy, current_copy, handling
 from .settings import SKIP_ADVICE
 
 # These methods need a WebSocket, and the clients have theirs with the nodes.
@@ -21,23 +23,24 @@ CANNOT_RUN = f"%s does not run for clients of the cluster. Check them in `prepar
 
 
 class Connection:
-    """Stands for the connection of a request, and discards the response."""
+    """Stands for the connection of a request, and records the response."""
 
-    def __init__(self, environ: Environ) -> None:
-        self.context = SimpleNamespace(remote_ip=environ["REMOTE_ADDR"], protocol=environ["wsgi.url_scheme"])
-        self.status = 500
-        self.sets_cookie = False
+    def __init__(self, request: NodeRequest) -> None:
+        self.context = SimpleNamespace(remote_ip=request.address, protocol=request.scheme)
+        self.head = FAILURE
+        self.body = bytearray()
         self.finished = asyncio.Event()
 
     def set_close_callback(self, _callback: object) -> None:
         pass
 
     def write_headers(self, start_line: Any, headers: Any, chunk: bytes | None = None) -> asyncio.Future[None]:
-        self.status = start_line.code
-        self.sets_cookie = "Set-Cookie" in headers
+        self.head = Response(start_line.code, [*headers.get_all()])
         return self.write(chunk)
 
-    def write(self, _chunk: bytes | None) -> asyncio.Future[None]:
+    def write(self, chunk: bytes | None) -> asyncio.Future[None]:
+        if chunk and len(self.body) <= MAX_BODY_BYTES:
+            self.body.extend(chunk)
         written = asyncio.Future[None]()
         written.set_result(None)
         return written
@@ -46,52 +49,61 @@ class Connection:
         self.finished.set()
 
 
+class Upgrade:
+    """Stands for the protocol of a WebSocket, which would need a stream. The handler's own checks have passed."""
+
+    def __init__(self, copy: RequestCopy) -> None:
+        self._copy = copy
+
+    async def accept_connection(self, handler: Any) -> None:
+        handler.ws_connection = None
+        # Tornado accepts a WebSocket before it calls the engine, so only the handler's own headers are sent.
+        self._copy.diverts_response = True
+        await self._copy.bridge.server.handle_request(handler)
+        handler.set_status(101)
+        handler.finish()
+
+
+def with_upgrade(get_protocol: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda handler: Upgrade(copy) if (copy := current_copy.get()) else get_protocol(handler)
+
+
+wrap("tornado.websocket", "WebSocketHandler.get_websocket_protocol", with_upgrade)
+
+
 class TornadoReplay(PathReplay):
     def __init__(self, web_server: Any, path: str | None, server: Any) -> None:
         super().__init__(server.bridge, path)
         self._web_server = web_server
 
-    async def run(self, environ: Environ, path: str) -> int | None:
-        connection, headers = Connection(environ), httputil.HTTPHeaders()
-        # The copy is a request for polling, because an upgrade would need a stream.
-        for name, value in header_pairs(environ):
-            if name != "upgrade":
-                headers.add(name, value.encode().decode("latin-1"))
+    async def run(self, copy: RequestCopy, path: str) -> Response:
+        request = copy.request
+        connection = Connection(request)
+        headers = httputil.HTTPHeaders()
+        for name, value in request.headers.items():
+            headers.add(name, as_latin1(value))
         if self._web_server.xheaders:
             trusted = self._web_server.trusted_downstream
             connection.context = httpserver._HTTPRequestContext(
                 SimpleNamespace(socket=None), None, connection.context.protocol, trusted
             )
-            connection.context.remote_ip = environ["REMOTE_ADDR"]
-
-        async def handle() -> None:
+            connection.context.remote_ip = request.address
+        with handling(copy):
             delegate = self._web_server.start_request(connection, connection)
-            start_line = httputil.RequestStartLine("GET", f"{path}?{environ['QUERY_STRING']}", "HTTP/1.1")
+            start_line = httputil.RequestStartLine(request.method, f"{path}?{request.query}", "HTTP/1.1")
             if (prepared := delegate.headers_received(start_line, headers)) is not None:
                 await prepared
             delegate.finish()
             await connection.finished.wait()
-
-        handler = await arrival_of(handle())
-        if handler is None or connection.status >= 300:
-            return connection.status
-        origin = environ.get("HTTP_ORIGIN") if "HTTP_UPGRADE" in environ else None
-        if origin and is_own(type(handler), "check_origin") and not handler.check_origin(origin):
-            return 403
-        if connection.sets_cookie:
-            self.bridge.warn_once("cookies", NO_COOKIES)
-        environ["tornado.handler"] = handler
-        return None
+        if connection.head.status == 101 and not copy.environ:
+            return copy.diverted
+        return connection.head._replace(body=bytes(connection.body))
 
 
 def is_own(handler_class: type, method: str) -> bool:
     """Whether the application has written the method."""
     owner = next((base for base in handler_class.__mro__ if method in vars(base)), web.RequestHandler)
-    return is_from_application(owner)
-
-
-def is_from_application(kind: type) -> bool:
-    return kind.__module__.partition(".")[0] not in ("tornado", "engineio")
+    return owner.__module__.partition(".")[0] not in ("tornado", "engineio")
 
 
 def is_handler_of(item: object, server: Any) -> bool:
@@ -116,10 +128,8 @@ def tornado_paths(server: Any) -> list[str]:
 
 
 def tornado_replay(server: Any) -> Replay | None:
-    """Returns `None` if no code of the application runs before Socket.IO's handler."""
     for web_server in web_servers():
-        router = web_server.request_callback
-        parts = [item for _, item in wrappers.walk(router)]
+        parts = [item for _, item in wrappers.walk(web_server.request_callback)]
         if not (handlers := [item for item in parts if is_handler_of(item, server)]):
             continue
         # The search also finds the base classes.
@@ -127,10 +137,6 @@ def tornado_replay(server: Any) -> Replay | None:
         for method in WEBSOCKET_METHODS:
             if is_own(handler, method):
                 process.fail(ConfigurationError(CANNOT_RUN % f"{handler.__name__}.{method}"))
-        routers = [type(item) for item in parts if issubclass(type(item), routing.Router)]
-        hooks = ("start_request", "find_handler", "get_handler_delegate", "get_target_delegate")
-        has_own_router = not isinstance(router, routing.Router) or any(is_own(it, m) for it in routers for m in hooks)
-        if has_own_router or is_from_application(handler):
-            rules = (item for item in parts if issubclass(type(item), routing.Rule) and item.target is handler)
-            return TornadoReplay(web_server, next(map(literal_path, rules), None), server)
+        rules = (item for item in parts if issubclass(type(item), routing.Rule) and item.target is handler)
+        return TornadoReplay(web_server, next(map(literal_path, rules), None), server)
     return None

@@ -26,6 +26,8 @@ SERVER_NAMES = (
     "eio._async",
     "eio._cors_allowed_origins",
     "eio._cors_headers",
+    "eio._generate_sid_cookie",
+    "eio._handle_connect",
     "environ",
     "handlers",
     "manager.basic_enter_room",

@@ -22,10 +22,10 @@ AMBIGUOUS = (
 )
 
 
-def walk(app: object) -> Iterator[tuple[str, Any]]:
+def walk(app: object, skipped: Iterable[object] = ()) -> Iterator[tuple[str, Any]]:
     """Yields the objects that `app` can call, the nearest first. Each comes after the prefix of its mounts."""
     queue = deque[tuple[str, Any]]([("", app)])
-    seen: dict[int, object] = {}
+    seen = {id(item): item for item in skipped}
     while queue and len(seen) < web_servers.MAX_OBJECTS:
         prefix, item = queue.popleft()
         if id(item) in seen or not gc.is_tracked(item):
@@ -62,9 +62,9 @@ def call_method(item: object) -> FunctionType | None:
     return method if type(method) is FunctionType else None
 
 
-def paths_in(app: object) -> Iterator[tuple[str | None, Any]]:
+def paths_in(app: object, skipped: Iterable[object] = ()) -> Iterator[tuple[str | None, Any]]:
     """Yields each server that `app` serves, after its path. That is `None` if a function calls `handle_request`."""
-    for prefix, item in walk(app):
+    for prefix, item in walk(app, skipped):
         if not web_servers.serves_path(item):
             continue
         is_app = issubclass(type(item), engineio.WSGIApp | engineio.ASGIApp)
@@ -80,11 +80,12 @@ def path_of(app: object, server: object) -> str | None:
     return next((path for path, found in paths_in(app) if found is server), None)
 
 
-def served_paths(server: object, served: Iterable[object], interface: tuple[str, ...]) -> list[str]:
+def served_paths(server: Any, served: Iterable[object], interface: tuple[str, ...]) -> list[str]:
     """The longest first, because an inner application lacks the prefix of its mount. Empty if a path is unknown."""
 
     def paths_of(apps: Iterable[object]) -> set[str | None]:
-        return {path for app in apps for path, found in paths_in(app) if found is server}
+        # Middleware can hold the engine to read its options, as in Reflex. That is no further way to the server.
+        return {path for app in apps for path, found in paths_in(app, [server.eio]) if found is server}
 
     paths = paths_of(served) or paths_of(app for _, app in global_apps(server, interface))
     known = [path for path in paths if path and "{" not in path]

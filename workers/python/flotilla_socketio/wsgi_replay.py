@@ -1,24 +1,33 @@
-"""Passes a client's handshake through the WSGI application that the web server serves."""
+"""Passes the copy of a request through a WSGI application, and through an ASGI application in which that is mounted."""
 
+import asyncio
 import os
+import secrets
 import sys
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from flotilla_worker import ConfigurationError
-
-from . import process, wrappers
-from .environ import Environ
+from . import outermost, wrappers
+from .asgi_replay import Message, response_of
+from .environ import Environ, Headers, Response, environ_of, scope_of
 from .fronts import IS_LOCAL
-from .middleware import NO_COOKIES, PathReplay, Replay
-from .settings import SKIP_ADVICE
+from .replay import FAILURE, MAX_BODY_BYTES, PathReplay, Replay, RequestCopy
 
-# The key of a replayed `environ` for a list. `handle_request` adds its `environ` to that list, and serves nobody.
-ARRIVALS = "flotilla.arrivals"
-BEHIND_ASGI = (
-    "The ASGI application %s has middleware around a WSGI application with Socket.IO. That middleware cannot check "
-    f"clients of the cluster. Check them in WSGI middleware or in `connect`. {SKIP_ADVICE}"
-)
+# The key of a replayed `environ` for its `RequestCopy`. Middleware can pass the request to another thread.
+COPY_KEY = "flotilla.copy"
+# An adapter from ASGI to WSGI builds a new `environ`. So this header has the copy's key in `mounted_copies`.
+COPY_HEADER, COPY_HEADER_KEY = b"flotilla-copy", "HTTP_FLOTILLA_COPY"
+mounted_copies: dict[str, RequestCopy] = {}
+# Seconds after which a thread stops waiting for the event loop, which may have ended.
+LOOP_WAIT = 60
+
+
+def copy_in(environ: Environ) -> RequestCopy | None:
+    return environ.get(COPY_KEY) or mounted_copies.get(environ.get(COPY_HEADER_KEY, ""))
+
+
+def answer_copy(copy: RequestCopy, environ: Environ, start_response: Callable[..., object]) -> Any:
+    return copy.answer({k: v for k, v in environ.items() if k not in (COPY_KEY, COPY_HEADER_KEY)}, start_response)
 
 
 class WSGIReplay(PathReplay):
@@ -26,52 +35,74 @@ class WSGIReplay(PathReplay):
         super().__init__(server.bridge, wrappers.path_of(app, server))
         self._app = app
 
-    async def run(self, environ: Environ, path: str) -> int | None:
-        arrived: list[Environ] = []
-        statuses: list[int] = []
+    async def run(self, copy: RequestCopy, path: str) -> Response:
+        environ = environ_of(copy.request, is_asyncio=False)
         target = f"{path}?{environ['QUERY_STRING']}"
-        request = environ | {"PATH_INFO": path, "RAW_URI": target, "REQUEST_URI": target}
+        environ |= {"PATH_INFO": path, "RAW_URI": target, "REQUEST_URI": target, COPY_KEY: copy, IS_LOCAL: True}
         # gunicorn does the same. Otherwise, a redirect to HTTPS would refuse all clients behind a balancer.
         if environ.get("HTTP_X_FORWARDED_PROTO") == "https":
-            request["wsgi.url_scheme"] = "https"
+            environ["wsgi.url_scheme"] = "https"
+        heads: list[Response] = []
+        body = bytearray()
 
-        def start_response(status: str, headers: list[tuple[str, str]], exc_info: object = None) -> object:
-            statuses.append(int(status[:3]))
-            if arrived and any(name.lower() == "set-cookie" for name, _ in headers):
-                self.bridge.warn_once("cookies", NO_COOKIES)
-            return lambda _data: None
+        def start_response(status: str, headers: Headers, exc_info: object = None) -> object:
+            heads.append(Response(int(status[:3]), headers))
+            return body.extend
 
-        body = self._app(request | {ARRIVALS: arrived, IS_LOCAL: True}, start_response)
+        parts = self._app(environ, start_response)
         try:
-            # Middleware that is a generator has not run yet.
-            next((part for part in body if statuses), None)
+            for part in parts:
+                body.extend(part)
+                if len(body) > MAX_BODY_BYTES:
+                    break
         finally:
-            if hasattr(body, "close"):
-                body.close()
-        status = statuses[-1] if statuses else 500
-        if not arrived or status >= 300:
-            return status
-        # Middleware can also remove a header that a client must not set.
-        for key in request.keys() - arrived[0].keys():
-            environ.pop(key, None)
-        environ.update(arrived[0])
-        del environ[ARRIVALS]
-        return None
+            if hasattr(parts, "close"):
+                parts.close()
+        return copy.without_websocket_headers(heads[-1]._replace(body=bytes(body))) if heads else FAILURE
 
 
-def answer_wsgi_replay(environ: Environ, start_response: Callable[..., object]) -> Iterable[bytes]:
-    environ[ARRIVALS].append(dict(environ))
-    start_response("200 OK", [("Content-Type", "text/plain")])
-    return [b""]
+class MountedReplay(PathReplay):
+    """For a WSGI application inside an ASGI application, such as Flask in FastAPI."""
+
+    def __init__(self, app: Any, server: Any, state: Message, loop: asyncio.AbstractEventLoop | None) -> None:
+        """`loop` is that of the web server, to which the connections of the middleware may be bound."""
+        super().__init__(server.bridge, wrappers.path_of(app, server))
+        self._app = app
+        self._state = state
+        self._loop = loop
+
+    async def run(self, copy: RequestCopy, path: str) -> Response:
+        # The adapters take no WebSocket, so its copy is an HTTP request with the header `Upgrade`.
+        scope = scope_of(copy.request, path, is_websocket=False)
+        scope["state"] = dict(self._state)
+        key = secrets.token_hex(16)
+        # Some adapters would merge a header with underscores into one that a proxy has set. WSGI servers drop it.
+        headers = [(name, value) for name, value in scope["headers"] if b"_" not in name and name != COPY_HEADER]
+        scope["headers"] = [*headers, (COPY_HEADER, key.encode())]
+        mounted_copies[key] = copy
+        try:
+            if self._loop and self._loop.is_running():
+                response = asyncio.run_coroutine_threadsafe(response_of(self._app, scope), self._loop).result(LOOP_WAIT)
+            else:
+                response = asyncio.run(response_of(self._app, scope))
+        finally:
+            del mounted_copies[key]
+        return copy.without_websocket_headers(response)
 
 
 def wsgi_replay(server: Any, served: Iterable[object]) -> Replay | None:
     """`served` has the applications of the web servers that show them."""
+    if host := outermost.uvicorn_serving(server):
+        return MountedReplay(host.app, server, host.state, host.loop)
     wsgi_apps = (app for app in served if not wrappers.has_interface(app, wrappers.ASGI))
-    app = next((app for app in wsgi_apps if wrappers.serves(app, server)), None)
-    if app is None:
-        check_asgi_middleware(server)
-        app = wrappers.outermost_of(candidates(server), server)
+    if (app := next((app for app in wsgi_apps if wrappers.serves(app, server)), None)) is not None:
+        return WSGIReplay(app, server)
+    asgi_apps = wrappers.global_apps(server, wrappers.ASGI)
+    if asgi_apps and (host := outermost.lifespan_serving(server)):
+        return MountedReplay(host.app, server, host.state, host.loop)
+    app = wrappers.outermost_of([*asgi_apps, *candidates(server)], server)
+    if any(app is asgi_app for _, asgi_app in asgi_apps):
+        return MountedReplay(app, server, {}, next(outermost.running_loops(), None))
     return None if app is None else WSGIReplay(app, server)
 
 
@@ -79,7 +110,7 @@ def candidates(server: Any) -> list[tuple[str, Any]]:
     apps = wrappers.global_apps(server, wrappers.WSGI)
     if named := [(name, app) for name, app in apps if name.partition(":")[2] == name_in_uwsgi()]:
         return named
-    flask_app = server.bridge.registry.extra_environ.get("flask.app")
+    flask_app = server.bridge.handshakes.extra_environ.get("flask.app")
     return [("Flask's app", flask_app), *apps] if wrappers.serves(flask_app, server) else apps
 
 
@@ -92,11 +123,3 @@ def name_in_uwsgi() -> str | None:
         os.fsdecode(it) if isinstance(it := options.get(key), bytes) else "" for key in ("module", "callable")
     )
     return module.partition(":")[2] or name or "application"
-
-
-def check_asgi_middleware(server: Any) -> None:
-    """An adapter such as `WsgiToAsgi` checks nothing, and neither does Starlette without middleware."""
-    for name, app in wrappers.global_apps(server, wrappers.ASGI):
-        is_adapter = any("wsgi" in base.__module__ for base in type(app).__mro__)
-        if not is_adapter and getattr(app, "user_middleware", not hasattr(app, "routes")):
-            process.fail(ConfigurationError(BEHIND_ASGI % name))

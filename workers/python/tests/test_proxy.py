@@ -30,6 +30,16 @@ def test_the_scheme_of_a_balancer_stays_and_is_marked_as_foreign() -> None:
 
 
 def test_a_client_cannot_send_the_headers_of_flotilla() -> None:
-    headers = headers_for(HTTP_FLOTILLA_PROXY="a", HTTP_FLOTILLA_HOPS="1", HTTP_FLOTILLA_ORIGINAL_X_FORWARDED_FOR="b")
-    assert {name for name in headers if name.startswith("flotilla")} == {"flotilla-proxy", "flotilla-passed"}
-    assert headers["flotilla-proxy"] == "secret"
+    headers = headers_for(
+        HTTP_FLOTILLA_PROXY="a",
+        HTTP_FLOTILLA_HOPS="1",
+        HTTP_FLOTILLA_ORIGINAL_X_FORWARDED_FOR="b",
+        HTTP_FLOTILLA_KEPT="c",
+        HTTP_FLOTILLA_SCHEME="https",
+    )
+    assert {name for name in headers if name.startswith("flotilla")} == {
+        "flotilla-proxy",
+        "flotilla-passed",
+        "flotilla-scheme",
+    }
+    assert (headers["flotilla-proxy"], headers["flotilla-scheme"]) == ("secret", "http")

@@ -103,7 +103,7 @@ def show_seen_later(_sid: str, name: str) -> dict[str, str] | None:
 @sio.on("environ")
 def show_environ(sid: str) -> list[str | None]:
     environ = sio.get_environ(sid)
-    if WEB_SERVER == "threads" and "FLOTILLA_URL" in os.environ:
+    if WEB_SERVER == "threads" and environ["SERVER_SOFTWARE"] == "flotilla":
         wsgiref.validate.check_environ(environ)
     return [environ.get(key) for key in ("HTTP_COOKIE", "CONTENT_TYPE", "HTTP_CONTENT_TYPE", "PATH_INFO")]
 

@@ -185,8 +185,8 @@ describe("an application on the cluster", { concurrency: 2 }, () => {
     const trial = start(t, project({ "main.py": server }), ["python", "main.py"], { env: WITH_PYTHON });
     const client = await connect(t, await trial.url(), { path: "/live" });
     assert.equal(await ask(client, "upload", "x".repeat(2e6)), 2e6);
-    assert.match(trial.output, /max_payload_bytes = 10000000/);
-    assert.doesNotMatch(trial.output, /no link|need these settings/);
+    assert.match(trial.output, /path = "\/live"/);
+    assert.doesNotMatch(trial.output, /no link|need these settings|max_payload_bytes/);
   });
 
   test("keeps its port, tokens and /admin, survives the printed kill, and gives its exit code", async (t) => {

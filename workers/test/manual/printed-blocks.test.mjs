@@ -77,13 +77,14 @@ test("the block of a Node.js worker, for a node with and without recovery", () =
 });
 
 test("the block of a Python worker", () => {
-  const code = `from flotilla_socketio.options import *
-options = {"ping_interval": 1, "ping_timeout": 300, "cors_allowed_origins": "*", "cors_credentials": True, "serializer": "msgpack"}
-print(block_of(differences(options, DEFAULTS, ["/live/"], DEFAULT_PATH) + worker_timeout(options, {"timeout_ms": 1, "settings": {}})))`;
+  const code = `from types import SimpleNamespace
+from flotilla_socketio.settings_check import *
+timeout = worker_timeout(SimpleNamespace(ping_interval=1, ping_timeout=300), {"timeout_ms": 1, "settings": {}})
+print(block_of([Setting(PARSER, "msgpack"), *path_setting(["/li ve/é/"], DEFAULT_PATH), *timeout]))`;
   const { stdout, stderr } = spawnSync(path(".venv/bin/python"), ["-c", code], {
     cwd: path("python"),
     encoding: "utf8",
   });
-  assert.match(stdout, /ping_interval/, stderr);
+  assert.match(stdout, /parser.*\n.*path.*\n.*worker_timeout/, stderr);
   assertCanBeAdded(stdout);
 });

@@ -250,7 +250,7 @@ describe("a Python worker", { concurrency: 4 }, () => {
     });
 
     test(`${MODE}: with the handover reconnect, handles the events that follow a planned close`, async (t) => {
-      const OPTIONS = JSON.stringify({ ping_timeout: 300, max_http_buffer_size: 1e10 });
+      const OPTIONS = JSON.stringify({ ping_timeout: 300 });
       const env = { MODE, OPTIONS, FLOTILLA_HANDOVER: "reconnect", FLOTILLA_WORKER_DRAIN_TIMEOUT: "60000" };
       const { worker, says, link: nextLink } = await start(t, env);
       const link = await nextLink({}, connect(1), connect(2));
@@ -273,7 +273,7 @@ describe("a Python worker", { concurrency: 4 }, () => {
         ["close", 2, true],
       ]);
       assert.deepEqual([framesOf(link, "ack").length, framesOf(link, "dropped")], [2, []]);
-      await says(/^engine.max_payload_bytes = 1073741824\n.*\ngateway.worker_timeout = "325000ms"$/m);
+      await says(/^gateway.worker_timeout = "325000ms"$/m);
       await within("the end of the worker", worker.ended);
       const ends = worker.output.match(/^disconnect .*/gm).sort();
       assert.deepEqual(ends, ["disconnect s1 server disconnect", "disconnect s2 server disconnect"]);

@@ -155,8 +155,10 @@ test("the outer login and the origin decide before always_connect, however Socke
         [{}, "refuse"],
       ]) {
         for (const transport of [{ upgrade: "websocket" }, {}]) {
-          const { verdict } = await enter(link, { headers: { host: "node.example", ...login, ...transport } });
+          const { verdict, own } = await enter(link, { headers: { host: "node.example", ...login, ...transport } });
           assert.equal(verdict, expected, worker.output);
+          // After the close, the client repeats its handshake, and gets the application's response.
+          assert.equal(own()[0][0], expected === "refuse" ? "close" : "accept");
         }
       }
       assert.doesNotMatch(worker.output, /Traceback/);

@@ -1,4 +1,4 @@
-// A Python server gets the settings that its options need, or it exits. It shares no cluster with another program.
+// A Python server gets the settings for its path and its parser, or it exits. It shares no cluster with another program.
 
 import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
@@ -26,7 +26,14 @@ const PROGRAMS = {
 import uvicorn
 from starlette.applications import Starlette
 from starlette.routing import Mount
-app = socketio.ASGIApp(create(socketio.AsyncServer, "asgi", ${options}), socketio_path="")
+sio = create(socketio.AsyncServer, "asgi", ${options})
+class Limit:
+    # The middleware of Reflex holds the engine, too.
+    def __init__(self, app, eio):
+        self.app, self.eio = app, eio
+    async def __call__(self, scope, receive, send):
+        await self.app(scope, receive, send)
+app = Limit(socketio.ASGIApp(sio, socketio_path=""), sio.eio)
 uvicorn.run(Starlette(routes=[Mount("/live/socket.io", app)]), port=0, proxy_headers=False)`,
   "a mount of Flask": (options) => `
 import flask
@@ -36,6 +43,15 @@ from werkzeug.serving import make_server
 app = flask.Flask("app")
 SocketIO(app, async_mode="threading", ${options}).on_event("address", lambda: flask.request.remote_addr)
 make_server("127.0.0.1", 0, DispatcherMiddleware(flask.Flask("outer"), {"/live": app}), threaded=True).serve_forever()`,
+  "Flask in a mount of Starlette": (options) => `
+import flask, uvicorn
+from flotilla_socketio.flask import SocketIO
+from starlette.applications import Starlette
+from starlette.middleware.wsgi import WSGIMiddleware
+from starlette.routing import Mount
+app = flask.Flask("app")
+SocketIO(app, async_mode="threading", ${options}).on_event("address", lambda: flask.request.remote_addr)
+uvicorn.run(Starlette(routes=[Mount("/live", WSGIMiddleware(app))]), port=0, proxy_headers=False)`,
   "a prefix of aiohttp": (options) => `
 from aiohttp import web
 outer, inner = web.Application(), web.Application()
@@ -57,11 +73,7 @@ asyncio.run(main())`,
 };
 const [ASGI, FLASK] = Object.values(PROGRAMS);
 const OPTIONS = `max_http_buffer_size=5e6, cors_allowed_origins=["https://app.example"], ping_interval=5`;
-const BLOCK = `engine.cors.origin = ["https://app.example"]
-engine.cors.credentials = true
-engine.max_payload_bytes = 5000000
-engine.ping_interval = "5000ms"
-engine.path = "/live/socket.io"`;
+const BLOCK = 'engine.path = "/live/socket.io"';
 
 async function start(t, program) {
   const node = await scriptedNode(t);
@@ -72,7 +84,7 @@ const exitOf = (app) => within("the exit", app.ended, () => app.output);
 
 describe("a Python server", { concurrency: 2 }, () => {
   for (const [name, program] of Object.entries(PROGRAMS)) {
-    test(`exits with the settings for its options and its path: ${name}`, async (t) => {
+    test(`exits with the setting for its path, and none for its options: ${name}`, async (t) => {
       const [app, node] = await start(t, program(OPTIONS));
       await node.offerSettings();
       assert.equal(await exitOf(app), 3);
@@ -86,12 +98,7 @@ describe("a Python server", { concurrency: 2 }, () => {
       const first = await node.offerSettings({ trial: true });
       assert.deepEqual(await first.take("options"), ["options", BLOCK]);
       first.ws.close(1013);
-      const settings = {
-        "engine.cors": { origin: ["https://app.example"], credentials: true },
-        "engine.max_payload_bytes": 5e6,
-        "engine.ping_interval": 5000,
-      };
-      const second = await node.offerSettings({ trial: true, path: "/live/socket.io", settings });
+      const second = await node.offerSettings({ trial: true, path: "/live/socket.io" });
       assert.deepEqual([second.hello.checks_settings, await second.take("options")], [true, ["options", BLOCK]]);
       second.welcome();
       await app.says(/linked to the node/);
@@ -99,15 +106,25 @@ describe("a Python server", { concurrency: 2 }, () => {
     });
   }
 
-  test("accepts written settings, and only warns of pings and of a function as its origins", async (t) => {
-    const [app, node] = await start(t, ASGI("max_http_buffer_size=5e6, ping_interval=5, cors_allowed_origins=bool"));
-    const link = await node.offerSettings({ written: ["engine.max_payload_bytes", "engine.path"] });
+  test("accepts a written path, and a parser of the nodes if it has no serializer", async (t) => {
+    const [app, node] = await start(t, ASGI(OPTIONS));
+    const settings = { "socketio.parser": "msgpack" };
+    const link = await node.offerSettings({ settings, written: ["engine.path", "socketio.parser"] });
     assert.deepEqual(await link.take("options"), ["options", ""]);
     link.welcome();
     await app.says(/linked to the node/);
-    assert.match(app.output, /^# engine.cors.origin: like.*\n#.*\nengine.ping_interval = "5000ms"$/m);
-    assert.doesNotMatch(app.output, /max_payload_bytes|engine.path/);
+    assert.doesNotMatch(app.output, /need these settings/);
   });
+
+  for (const trial of [false, true]) {
+    test(`exits if a written parser differs from its serializer (trial: ${trial})`, async (t) => {
+      const [app, node] = await start(t, ASGI('serializer="default"'));
+      const settings = { "socketio.parser": "msgpack" };
+      await node.offerSettings({ trial, settings, written: ["engine.path", "socketio.parser"] });
+      assert.equal(await exitOf(app), 3);
+      assert.match(app.output, /restart them:\n\nsocketio.parser = "default"\n\n/);
+    });
+  }
 
   test("only warns at a node of 0.1.11, and asks no later node", async (t) => {
     const [app, node] = await start(t, ASGI(OPTIONS));

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Manager } from "socket.io-client";
 import { ask, connect, next } from "../lib/clients.mjs";
-import { Cluster, FLOTILLA, Process, path, startCluster, until, within } from "../lib/cluster.mjs";
+import { Cluster, Process, path, startCluster, until } from "../lib/cluster.mjs";
 import { connectFrame } from "../lib/scripted-server.mjs";
 import { scriptedNode } from "../lib/scripted.mjs";
 import { runJob } from "./push.mjs";
@@ -153,7 +153,7 @@ assert not options.unknown_options(), options.unknown_options()
 
 for name in "Server", "AsyncServer":
     original, ours = getattr(socketio, name), getattr(flotilla_socketio, name)
-    assert set(options.parameters(original)) <= {*options.WORKER_OPTIONS, *options.NODE_SETTINGS}
+    assert set(options.parameters(original)) <= {*options.WORKER_OPTIONS, *options.CONNECTION_OPTIONS}
     for method in (vars(ours).keys() & dir(original)) - {"__doc__", "__module__"}:
         theirs, own = (list(inspect.signature(getattr(kind, method)).parameters.values()) for kind in (original, ours))
         for wanted, parameter in zip(theirs, [*own, None], strict=False):
@@ -180,7 +180,7 @@ print(versions.version_warnings("threading"))`;
   assert.match(output, /flask-socketio [\d.]+ is too old.*"flask-socketio>=99"/);
 });
 
-test("options that the worker cannot follow are named, and the printed settings let it start", async (t) => {
+test("options that the worker cannot follow are named, and the others need no setting", async (t) => {
   const options = {
     compression_threshold: 200,
     http_compression: true,
@@ -189,33 +189,11 @@ test("options that the worker cannot follow are named, and the printed settings 
     engineio_logger: true,
     monitor_clients: false,
   };
-  async function spawnWith(settings) {
-    const cluster = await startCluster(t, 1, settings);
-    const worker = cluster.spawn(APP, cluster.nodes, { WEB_SERVER: "threads", OPTIONS: JSON.stringify(options) });
-    return worker;
-  }
-  const refused = await spawnWith({});
-  assert.equal(await within("the exit", refused.ended, () => refused.output), 3);
-  const { output } = refused;
-  for (const name of ["engineio_logger", "monitor_clients"]) assert.match(output, new RegExp(`^${name}`, "m"));
-  const settings = Object.fromEntries([...output.matchAll(/^(engine\.\S+) = (.*)$/gm)].map(([, ...pair]) => pair));
-  assert.deepEqual(settings, {
-    "engine.http_compression.threshold_bytes": "200",
-    "engine.cors.origin": '["https://app.example"]',
-    "engine.cors.credentials": "true",
-  });
-  const worker = await spawnWith(settings);
+  const cluster = await startCluster(t, 1);
+  const worker = cluster.spawn(APP, cluster.nodes, { WEB_SERVER: "threads", OPTIONS: JSON.stringify(options) });
   await worker.until("a link", () => /^linked to the node/m.test(worker.output));
+  for (const name of ["engineio_logger", "monitor_clients"]) assert.match(worker.output, new RegExp(`^${name}`, "m"));
   assert.doesNotMatch(worker.output, /need these settings/);
-});
-
-const SEED = process.env.SEED ?? String(Date.now());
-
-test(`the node accepts the settings for random options, and none allows more (SEED=${SEED})`, async (t) => {
-  const args = [path("test/python/printed_settings.py"), FLOTILLA, SEED];
-  const job = new Process(path(".venv/bin/python"), args, { PYTHONPATH: path("python") });
-  t.after(() => job.stop("SIGKILL"));
-  assert.equal(await within("the end", job.ended), 0, job.output);
 });
 
 /** For each member: the frame that it sends, its result, or that it warns. `members.py` fails if one is missing. */

@@ -33,14 +33,14 @@ for (const webServer of ["fastapi", "aiohttp", "threads", "gevent", "gunicorn"])
       await assert.rejects(connect(t, url, { auth: { banned: true } }), { message: "banned", data: { days: 3 } });
       await assert.rejects(connect(t, `${url}/unknown`), { message: "Invalid namespace" });
       const from = (origin) => connect(t, `${url}/other`, { extraHeaders: { origin } });
-      await assert.rejects(from("https://foreign.example"), { message: "Not an accepted origin" });
+      await assert.rejects(from("https://foreign.example"), { message: "websocket error" });
       await from(url.replace("http", "https"));
     });
 
     if (["fastapi", "aiohttp"].includes(webServer)) {
       await t.test("HTTP middleware sees the handshake of a client at a node, and can refuse it", async (t) => {
         const as = (user) => connect(t, `${url}/other`, { transports: ["polling"], query: { user } });
-        await assert.rejects(as("mallory"), { data: { status: 401 } });
+        await assert.rejects(as("mallory"), { description: 401 });
         assert.equal(await ask(await as("ann"), "user"), "ann");
       });
     }
@@ -114,7 +114,7 @@ for (const webServer of ["aiohttp", "threads"]) {
     }
   });
 
-  test(`${webServer}: always_connect and async_handlers=False work, and other options are named`, async (t) => {
+  test(`${webServer}: always_connect and async_handlers=False work, and other options need no setting`, async (t) => {
     const cluster = await startCluster(t, 1, { "engine.cors": false });
     const [{ url }] = cluster.nodes;
     const options = {
@@ -125,8 +125,8 @@ for (const webServer of ["aiohttp", "threads"]) {
       cors_allowed_origins: "*",
     };
     const worker = await startServer(cluster, webServer, cluster.nodes, { OPTIONS: JSON.stringify(options) });
-    assert.match(worker.output, /need these settings on the nodes:\nengine.ping_interval = "2500ms"$/m);
-    assert.doesNotMatch(worker.output, /ping_timeout|^engine.cors/m);
+    assert.doesNotMatch(worker.output, /need these settings/);
+    assert.match(await (await fetch(`${url}/socket.io/?EIO=4&transport=polling`)).text(), /"pingInterval":2500\b/);
     assert.equal(await next(open(t, url, { auth: { banned: true } }), "disconnect"), "io server disconnect");
 
     const client = await connect(t, url, { extraHeaders: { origin: "https://foreign.example" } });
