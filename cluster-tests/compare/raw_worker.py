@@ -2,6 +2,7 @@
 
 import json
 import socket
+import uuid
 from typing import Any
 
 from nodes import Node
@@ -24,7 +25,9 @@ class RawWorker:
         self.stream.sendall(HANDSHAKE)
         while self.reader.readline().strip():
             pass
-        self.send(json.dumps({"version": 1, "admits": True, "namespaces": ["/"]}).encode())
+        calls = {"process": str(uuid.uuid4()), "link": 1, "sent": 0}
+        # Only a baseline of 0.2.0 reads `admits`.
+        self.send(json.dumps({"version": 1, "calls": calls, "admits": True, "namespaces": ["/"]}).encode())
         self.serve("welcome", 1)
 
     def close(self) -> None:

@@ -145,7 +145,6 @@ class Chart(unittest.TestCase):
     def test_values_of_the_guide_work(self):
         objects = self.objects_of_the_guide()
         self.assertLessEqual({"Deployment flotilla-workers", "Ingress flotilla", "PrometheusRule flotilla"}, set(objects))
-        self.assertNotIn("FLOTILLA_COMPATIBILITY", yaml.safe_dump(objects))
         check_settings(self, *node(objects, OWN_SECRET))
 
     def test_values_of_the_guide_have_recovery_only_on_request(self):
@@ -215,27 +214,24 @@ class Chart(unittest.TestCase):
             self.assertEqual(environment["FLOTILLA_AUTH__AUDIENCE"], wanted)
             check_settings(self, environment)
 
-    def test_compatibility_reaches_nodes_and_workers(self):
-        for value in ("0.1.9", "0.1.10", "0.2.0"):
-            objects = rendered({"workers": WORKERS, "existingSecret": "mine"}, f"--set=settings.compatibility={value}")
-            for owner in ("StatefulSet flotilla", "Deployment flotilla-workers"):
-                self.assertIn({"name": "FLOTILLA_COMPATIBILITY", "value": value}, pod(objects, owner)["containers"][0]["env"])
-            check_settings(self, *node(objects, OWN_SECRET))
+    def test_removed_settings_and_values_are_refused_in_each_place(self):
+        removed = {"compatibility": "0.1.9", "cluster.relay_timeout": "8s", "cluster.stall_grace": "0s", "cluster.max_feature_level": 10}
+        for key, value in removed.items():
+            places = [{"settings": {key: value}}, {"args": [f"--set={key}={value}"]}, {"args": ["--set", f"{key}={value}"]}]
+            if "." in key:
+                places.append({"extraEnv": [{"name": f"FLOTILLA_{key.upper().replace('.', '__')}", "value": str(value)}]})
+            for values in places:
+                with self.subTest(values), self.assertRaisesRegex(HelmError, f"the setting {key} .*upgrade steps of 0.3.0"):
+                    rendered(values, EXISTING)
 
-    def test_older_compatibility_is_refused_with_the_error_of_a_node(self):
-        variable = [{"name": "FLOTILLA_COMPATIBILITY", "value": "0.1.8"}]
-        refusal = subprocess.run([FLOTILLA, "--check-config"], env={"FLOTILLA_COMPATIBILITY": "0.1.8"}, capture_output=True, text=True)
-        (error,) = re.findall(r"0\.1\.8 is not supported.*CHANGELOG\.md", refusal.stderr)
-        for values in [
-            {"settings": {"compatibility": "0.1.8"}},
-            {"extraEnv": variable},
-            {"workers": WORKERS | {"extraEnv": variable}},
-            {"args": ["--set=compatibility=0.1.8"]},
-            {"args": ["--set", "compatibility=0.1.8"]},
-        ]:
-            with self.subTest(values), self.assertRaisesRegex(HelmError, re.escape(f"compatibility {error}")):
-                rendered(values | {"existingSecret": "mine"})
-        check_settings(self, *node(rendered({"settings": {"compatibility": ""}}, EXISTING), OWN_SECRET))
+    def test_compatibility_variable_and_current_values_are_accepted(self):
+        values = {
+            "extraEnv": [{"name": "FLOTILLA_COMPATIBILITY", "value": "0.1.9"}],
+            "settings": {"compatibility": "0.1.9", "cluster": {"stall_grace": "500ms", "max_feature_level": 11}},
+        }
+        environment, arguments = node(rendered(values, EXISTING, "--set=settings.compatibility=null"), OWN_SECRET)
+        self.assertEqual(environment.pop("FLOTILLA_COMPATIBILITY"), "0.1.9")
+        check_settings(self, environment, arguments)
 
     def test_workers_get_standby_emits_only_if_it_is_chosen(self):
         for flags, wanted in (([], []), (["--set=workers.standbyEmits=local"], ["local"])):
@@ -404,7 +400,6 @@ class Chart(unittest.TestCase):
         for values in ({"clusterSecret": "c" * 32}, EVERYTHING, {"existingSecret": "mine", "workers": WORKERS}):
             values = values | {"image": {"tag": "mine"}}
             old, new = rendered(values, chart=chart), rendered(values)
-            self.assertNotIn("FLOTILLA_COMPATIBILITY", yaml.safe_dump(new))
             self.assertEqual(set(new), set(old))
             for owner in {"StatefulSet flotilla", "Deployment flotilla-workers"} & set(old):
                 self.assertEqual(pod(new, owner), pod(old, owner))
@@ -419,7 +414,7 @@ class Chart(unittest.TestCase):
         }
         gateway = {"apps": "gateway,admin", "gateway.address": "0.0.0.0:6100", "gateway.keys": ["k" * 16], "admin_ui.password": "p" * 12}
         presence = {"auth": {"audience": ["1", "2"]}, "presence": {"rooms": ["*"]}, "webhook": {"url": "http://shop"}}
-        cluster = {"compatibility": "0.1.9", "cluster": {"isolation_timeout": "1m", "rebalance_after": "1m"}}
+        cluster = {"cluster": {"isolation_timeout": "1m", "rebalance_after": "1m"}}
         for values in [
             {"existingSecret": "mine"},
             EVERYTHING,

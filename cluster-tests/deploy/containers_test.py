@@ -36,11 +36,6 @@ def compose_keys():
 
 
 class Samples(unittest.TestCase):
-    def test_no_sample_sets_compatibility(self):
-        files = [*DEPLOY.glob("*.toml"), *DEPLOY.glob("compose*.yaml"), *(DEPLOY / "kubernetes").iterdir()]
-        for path in (*files, DEPLOY / "flotilla.service", DEPLOY / "Dockerfile", CHART / "values.yaml"):
-            self.assertNotIn("compatibility", path.read_text().lower(), path)
-
     def test_samples_leave_the_safe_defaults_to_the_node(self):
         files = [DEPLOY / "compose.yaml", DEPLOY / "helm/README.md", ROOT / "docs/kubernetes.md", *(DEPLOY / "kubernetes").iterdir()]
         for path in (*files, CHART / "values.yaml"):

@@ -388,12 +388,14 @@ class Rollouts(unittest.TestCase):
         wait_for(VERSION, VERSION)
         assert_no_gap()
 
-    def test_upgrade_with_an_older_compatibility_changes_nothing(self):
-        self.upgrade({"settings": {"compatibility": "0.1.8"}}, chart=self.released_chart())
+    def test_upgrade_with_a_removed_setting_changes_nothing(self):
+        self.upgrade({"settings": {"compatibility": "0.1.9"}}, chart=self.released_chart())
         before = plane.call("GET", self.stateful_set).json()["spec"]
-        with self.assertRaisesRegex(HelmError, "compatibility 0.1.8 is not supported.*upgrade steps of 0.2.0"):
+        with self.assertRaisesRegex(HelmError, "compatibility was removed.*--set settings.compatibility=null"):
             self.upgrade({}, "--reuse-values")
         self.assertEqual(plane.call("GET", self.stateful_set).json()["spec"], before)
+        self.upgrade({}, "--reuse-values", "--set=settings.compatibility=null")
+        self.assertIsNone(self.variable("COMPATIBILITY"))
 
     def test_one_node_grows_to_five_and_shrinks_to_three(self):
         self.roll_out({"replicas": 1})

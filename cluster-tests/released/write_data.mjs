@@ -109,7 +109,7 @@ async function copyData(/** @type {any} */ server, /** @type {{listen: string, a
 async function resendCalls(/** @type {{listen: string, gateway: string}} */ at, /** @type {string} */ name, /** @type {number} */ link) {
   const open = (/** @type {object} */ calls, /** @type {object} */ more = {}) => {
     const hello = { name: "active", program: "shop.js", age_ms: 0, reconnects: true, calls: { process: "active", ...calls } };
-    return rawWorker({ after() {} }, { key: "" }, { workersUrl: `ws://${at.gateway}` }, { ...hello, admits: true, lease: true, ...more });
+    return rawWorker({ after() {} }, { key: "" }, { workersUrl: `ws://${at.gateway}` }, { ...hello, ...more });
   };
   const first = await open({ link, sent: link - 1 });
   const socket = io(`http://${at.listen}/shop`, { forceNew: true, reconnection: false });

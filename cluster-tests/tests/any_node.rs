@@ -218,38 +218,6 @@ async fn the_death_of_an_owner_ends_its_connections_on_every_node_at_once() {
     assert_eq!(next.post(&cluster, "n2", r#"42["echo",1]"#).await.0, 200);
 }
 
-#[tokio::test]
-async fn without_the_grace_a_silent_owner_is_given_up_before_a_long_lease_ends() {
-    let builder =
-        Cluster::builder(3).setting(&["cluster", "lease"], format!("{}s", LEASE.as_secs()));
-    let mut cluster = builder.setting(&["cluster", "stall_grace"], "0s").start().await;
-    cluster.wait_peers().await;
-    let waiting = Connection::open(&cluster, "n1").await;
-    let polling = Connection::open(&cluster, "n1").await;
-    // Opens the connection between the two nodes, which usually exists already.
-    assert_eq!(polling.post(&cluster, "n2", r#"42["echo",1]"#).await.0, 200);
-    let poll = waiting.begin_poll(&cluster, "n2").await;
-
-    let paused = Instant::now();
-    cluster.process("n1").pause();
-    for node in ["n2", "n3"] {
-        let asked = Instant::now();
-        let answer = polling.poll(&cluster, node).await;
-        assert_eq!((answer.0, &*answer.1), UNKNOWN);
-        assert!(asked.elapsed() < GIVEN_UP_AFTER, "{node}: {:?}", asked.elapsed());
-    }
-    let answer = poll.await.unwrap().unwrap();
-    assert_eq!((answer.0, &*answer.1), UNKNOWN);
-    assert!(paused.elapsed() < 2 * GIVEN_UP_AFTER, "{:?}", paused.elapsed());
-
-    cluster.process("n1").resume();
-    cluster.wait_ready("n1").await;
-    cluster.wait_peers().await;
-    let next = Connection::open(&cluster, "n1").await;
-    assert_eq!(next.post(&cluster, "n2", r#"42["echo",1]"#).await.0, 200);
-    assert_eq!(next.poll(&cluster, "n3").await.0, 200);
-}
-
 /// A load balancer may send requests to a node that is not ready yet. This must not end the
 /// connections that other nodes own.
 #[tokio::test]

@@ -21,8 +21,6 @@ SLOW_SETTINGS = {
     "raft.election_timeout_max": "7s",
     "raft.propose_timeout": "20s",
     "cluster.lease": "15s",
-    # Polling clients have no sticky sessions here, and a starting pod pauses the nodes for seconds.
-    "cluster.relay_timeout": "8s",
 }
 IDLE_IMAGE = "localhost/idle:1"
 

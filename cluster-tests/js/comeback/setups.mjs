@@ -68,8 +68,6 @@ export const CHOICES = {
   packageClients: { values: SWITCH, fits: ({ handlers }, isOn) => !isOn || handlers !== "rust" },
   // The mode of HAProxy, which has no sticky sessions. Without it, a client takes the next node for each connection.
   balancer: { values: [false, "tcp", "http"] },
-  // It acts only behind a balancer, and without the grace.
-  relayTimeout: { values: [false, "8s"], settings: (timeout) => ({ "cluster.relay_timeout": timeout, "cluster.stall_grace": "0s" }) },
   // Without this choice, each node has the default of its version.
   stallGrace: { values: [false, "2s"], isRecent: true, settings: (grace) => ({ "cluster.stall_grace": grace }) },
 };

@@ -8,7 +8,6 @@ import { CALM, blocks, npmInstall, onAll, page, pipDownload, runFailing, runLoop
 
 const [INIT, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, , DEPLOY] = blocks("production", "sh");
 const NAME_FOLDERS = /(?<=`)flotilla init --data db,.* --scratch logs(?=`)/.exec(page("production"))[0];
-const MACHINES = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 const DATA = "/var/lib/flotilla-app/db/goals.json";
 // By default, uvicorn waits for the open polls of the official server.
 const QUICK_STOP = "--timeout-graceful-shutdown 0 --log-level critical";

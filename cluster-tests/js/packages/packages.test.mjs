@@ -135,24 +135,26 @@ test("the settings that the packages install do not run the relay", () => {
   }
 });
 
-test("the .deb refuses an upgrade of a node with an older compatibility, unless `install` has set it up", () => {
+test("the .deb refuses an upgrade of a node with a removed setting or value, unless `install` has set it up", () => {
   shell('dpkg-deb --control "$DIST"/*.deb control');
-  const older = 'compatibility = "0.1.8"   # ours\n';
+  const removed = 'compatibility = "0.1.9"   # ours\n';
   for (const [files, refused] of [
     [{}],
-    [{ "flotilla.toml": `# ${older}compatibility = "0.1.9"` }],
-    [{ "flotilla.toml": "compatibility = '0.1.10'" }],
-    [{ "flotilla.toml": older, "flotilla.env": "FLOTILLA_COMPATIBILITY=0.1.9" }],
-    [{ "flotilla.toml": older, "flotilla/machine.toml": "" }],
-    [{ "flotilla.toml": older, "flotilla.env": "FLOTILLA_ADMIN__TOKEN=0.1.9" }, "flotilla.toml"],
-    [{ "flotilla.toml": 'compatibility = "0.1.9"', "flotilla.env": "FLOTILLA_COMPATIBILITY=0.1.8" }, "flotilla.env"],
+    [{ "flotilla.toml": `# ${removed}[cluster]\nstall_grace = "500ms"\nmax_feature_level = 11` }],
+    [{ "flotilla.env": "FLOTILLA_COMPATIBILITY=0.1.9" }],
+    [{ "flotilla.toml": removed, "flotilla/machine.toml": "" }],
+    [{ "flotilla.toml": 'cluster.stall_grace = "0s"', "flotilla.env": "FLOTILLA_CLUSTER__STALL_GRACE=2s" }],
+    [{ "flotilla.toml": removed }, "flotilla.toml: compatibility was removed"],
+    [{ "flotilla.toml": "[cluster]\nrelay_timeout = '8s'" }, "flotilla.toml: cluster.relay_timeout was removed"],
+    [{ "flotilla.toml": 'cluster = { stall_grace = "0s", lease = "3s" }' }, "flotilla.toml: cluster.stall_grace can"],
+    [{ "flotilla.env": "FLOTILLA_CLUSTER__MAX_FEATURE_LEVEL=10" }, "flotilla.env: cluster.max_feature_level must"],
   ]) {
     const root = mkdtempSync(join(work, "root-"));
     mkdirSync(join(root, "etc/flotilla"), { recursive: true });
     for (const [name, text] of Object.entries(files)) writeFileSync(join(root, "etc", name), text);
     const env = { PATH: process.env.PATH, DPKG_ROOT: root };
-    const { status, stderr } = spawnSync(join(work, "control/preinst"), ["upgrade", "0.1.11"], { encoding: "utf8", env });
+    const { status, stderr } = spawnSync(join(work, "control/preinst"), ["upgrade", "0.2.0"], { encoding: "utf8", env });
     assert.equal(status, refused ? 1 : 0, JSON.stringify(files));
-    assert.match(stderr, refused ? RegExp(`^/etc/${refused}: compatibility 0.1.8 is not supported.*upgrade steps of 0.2.0`) : /^$/);
+    assert.match(stderr, refused ? RegExp(`^/etc/${refused}.*upgrade steps of 0.3.0`) : /^$/);
   }
 });

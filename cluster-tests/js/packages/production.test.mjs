@@ -168,11 +168,7 @@ describe(
             "printf '[engine]\\nping_intervall = 1\\n' >> settings.toml",
             /ping_intervall: unknown key/,
           );
-          await assertRefused(
-            shell,
-            `sed -i '1i compatibility = "0.1.8"' settings.toml`,
-            /0\.1\.8 is not supported.*upgrade steps of 0\.2\.0/,
-          );
+          await assertRefused(shell, `sed -i '1i compatibility = "0.1.9"' settings.toml`, /compatibility: was removed/);
           await assertRefused(shell, "openssl genrsa -out privkey.pem 2048", /HAProxy refuses/);
           await assertRefused(shell, "rm start", /lacks start/);
           await assertRefused(shell, "sed -i 's/$/\\r/' start", /start has a carriage return/);
@@ -371,7 +367,7 @@ app.get("/who")(lambda: f"{flask.request.scheme} {flask.request.remote_addr}")`,
         await paste("kill $!");
       });
 
-      await t.test("a failed Rust program stays installed until the operator rolls back", async (t) => {
+      await t.test("a failed Rust program stays installed until the operator rolls back", async () => {
         const current = () => paste(onAll("ssh root@$N readlink /opt/flotilla/current"));
         const good = await current();
         write("flotilla/program", '#!/bin/sh\ncase "$*" in *--check-config | settings*) exec flotilla "$@" ;; esac\n');

@@ -92,7 +92,7 @@ test("warnings about settings change the verdict of --check-config", () => {
 });
 
 test("a variable that resembles a setting changes the verdict of --check-config", () => {
-  for (const name of ["FLOTILLA_METRICS_PORT", "FLOTILLA_RECOVERY", "FLOTILLA_RELAY_TIMEOUT", "FLOTILLA_LISTEN_PORT"]) {
+  for (const name of ["FLOTILLA_METRICS_PORT", "FLOTILLA_RECOVERY", "FLOTILLA_STALL_GRACE", "FLOTILLA_LISTEN_PORT"]) {
     const { stdout, stderr } = spawnSync(FLOTILLA, ["--check-config"], { encoding: "utf8", env: { [name]: "4001" } });
     assert.equal(stdout, "a node would start, but see the warnings\n", name);
     assert.ok(stderr.includes(`${name} is ignored`), stderr);

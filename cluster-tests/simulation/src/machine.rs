@@ -34,6 +34,9 @@ const REPLACE_VOTER_AFTER: Duration = Duration::from_secs(10);
 /// All fixed seeds are smaller, so they keep their histories.
 pub(super) const FIRST_LARGE_SEED: u64 = 1_000_000;
 
+/// With this grace, a silent node is declared dead as soon as its lease has ended.
+const SHORT_STALL_GRACE: Duration = Duration::from_millis(100);
+
 static STALL_GRACE: OnceLock<Duration> = OnceLock::new();
 
 /// Gives all machines of this process the default `cluster.stall_grace`, for five in eleven large
@@ -45,7 +48,7 @@ pub fn choose_stall_grace(seed: u64) {
 }
 
 pub(super) fn stall_grace() -> Duration {
-    STALL_GRACE.get().copied().unwrap_or_default()
+    STALL_GRACE.get().copied().unwrap_or(SHORT_STALL_GRACE)
 }
 
 pub(super) struct Machine {

@@ -116,8 +116,8 @@ impl Observer {
     pub(super) fn note_death(&mut self, ms: u64, raft: &Raft, round_trip_ms: u64) {
         if let Some(incarnation) = raft.incarnation() {
             let owner = Owner { node: raft.node_id(), incarnation };
-            // A stall grace leaves only 0.1 s for the commit of a follower's death.
-            let is_late = raft.stats().is_leader || !stall_grace().is_zero();
+            // The default stall grace leaves only 0.1 s for the commit of a follower's death.
+            let is_late = raft.stats().is_leader || stall_grace().as_secs() > 0;
             let round_trips = if is_late { SUCCESSION_ROUND_TRIPS } else { 0 };
             self.dead.push((owner, ms + GHOSTS_GONE_MS, round_trips * round_trip_ms));
         }

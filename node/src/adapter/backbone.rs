@@ -2,7 +2,6 @@
 //! server. The simulation in `cluster-tests/simulation/` runs without them.
 
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -40,7 +39,6 @@ impl Backbone {
         Box::pin(async move {
             let dialer = options.dialer.clone();
             let ClusterConfig { lease, stall_grace, .. } = options.cluster;
-            let relay_silence = relay_silence(&options.cluster);
             let raft = Arc::new(Raft::start(options).await?);
             let (peers, inbound) = Peers::new(
                 PeersConfig::default(),
@@ -50,7 +48,9 @@ impl Backbone {
                 stop.clone(),
             );
             raft.watch_links(peers.clone());
-            let tunnels = Tunnels::new(peers.clone(), relay_silence);
+            // The owner's death ends a relay. If the owner returns, TCP needs more time, because
+            // it doubles its pauses: after a cut of 4 s, it sends again at 6.6 s.
+            let tunnels = Tunnels::new(peers.clone(), lease + 2 * stall_grace);
             let routes = raft.routes().add_service(peers.service()).add_service(tunnels.service());
             let served = net::serve(incoming, routes, stop.clone().cancelled_owned());
             let serving = async move {
@@ -71,9 +71,7 @@ impl Backbone {
             backbone.stop_with_runtime();
             backbone.spawn(backbone.cluster.clone().run_inbound(inbound));
             backbone.spawn(backbone.clone().watch_peers());
-            if !stall_grace.is_zero() {
-                backbone.spawn(backbone.cluster.clone().watch_lapsed_peers(lease, stall_grace));
-            }
+            backbone.spawn(backbone.cluster.clone().watch_lapsed_peers(lease, stall_grace));
             Ok(backbone)
         })
     }
@@ -145,16 +143,6 @@ impl Drop for StopOnDrop {
             raft.abort();
         }
     }
-}
-
-/// The silence of a live owner that a relay outlasts, if that is longer than for other links.
-fn relay_silence(config: &ClusterConfig) -> Option<Duration> {
-    if config.stall_grace.is_zero() {
-        return config.relay_timeout.map(|timeout| timeout.min(config.lease));
-    }
-    // The owner's death ends a relay. If the owner returns, TCP needs more time, because it
-    // doubles its pauses: after a cut of 4 s, it sends again at 6.6 s.
-    Some(config.lease + 2 * config.stall_grace)
 }
 
 fn live_member(peer: &Peer) -> Option<Member> {

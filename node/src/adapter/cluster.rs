@@ -31,12 +31,10 @@ use super::peer_lags::PeerLags;
 use super::recovery::{RecoveryConfig, WindowLimit};
 use super::socket_ends::SocketEnds;
 use super::unconfirmed_packets::UnconfirmedPackets;
-use crate::adapter::peers::{
-    Broadcast, Inbound, Message, Peers, SendError, ack_with_socket, split_ack,
-};
+use crate::adapter::peers::{Broadcast, Inbound, Message, Peers, SendError};
 use crate::protocol::socketio::{PacketLimits, Payload};
 use crate::raft::{Raft, UnhandledBatches};
-use crate::state::{FeatureLevel, Namespace, NodeId, PresenceRooms, SessionFilter, State, Target};
+use crate::state::{Namespace, NodeId, PresenceRooms, SessionFilter, State, Target};
 use crate::util::fairness::step_size;
 use crate::util::limits::WarningLimit;
 use crate::util::lock::Lock as _;
@@ -285,7 +283,7 @@ impl Cluster {
     /// large numbers exactly. Warns of the large numbers.
     pub(crate) fn prepare_filter(&self, filter: SessionFilter) -> SessionFilter {
         static WARNINGS: WarningLimit = WarningLimit::new();
-        let filter = filter.with_user_twin(self.raft.feature_level() >= FeatureLevel::ELEVENTH);
+        let filter = filter.with_user_twin(true);
         let Some(hint) = filter.rounding_hint() else { return filter };
         if WARNINGS.admit("filter") {
             warn!(%hint, "a session filter has a large number");
@@ -323,14 +321,10 @@ impl Cluster {
                         self.ack_collectors
                             .feed(request, |collector| collector.handle_sent(from, sockets));
                     }
-                    Message::Ack { request, payload } => {
-                        self.ack_collectors.feed(request, |collector| {
-                            match payload.map(split_ack) {
-                                Some((socket, payload)) => {
-                                    collector.handle_ack(from, socket, payload)
-                                }
-                                None => collector.handle_answer(from, None),
-                            }
+                    Message::Ack { request, socket, payload } => {
+                        self.ack_collectors.feed(request, |collector| match payload {
+                            Some(payload) => collector.handle_ack(from, socket, payload),
+                            None => collector.handle_answer(from, None),
                         });
                     }
                     Message::Ask { request, namespace, question } => {
@@ -407,9 +401,12 @@ impl Cluster {
             AckReport::Count(sockets) => Message::AckCount { request: requester.key, sockets },
             AckReport::Answer(socket, payload) => Message::Ack {
                 request: requester.key,
-                payload: Some(ack_with_socket(socket, payload)),
+                socket: Some(socket),
+                payload: Some(payload),
             },
-            AckReport::Ended => Message::Ack { request: requester.key, payload: None },
+            AckReport::Ended => {
+                Message::Ack { request: requester.key, socket: None, payload: None }
+            }
             // An empty `Ack` would count as a success. An empty `Answer` counts as missing.
             AckReport::Dropped => Message::Answer { request: requester.key, payload: None },
         };

@@ -49,6 +49,9 @@ pub(super) fn problem(key: &str, kind: &Kind) -> String {
 
 /// Names the keys that the section of `key` has.
 pub(super) fn unknown_key(key: &str, names: &[&str]) -> String {
+    if matches!(key, "compatibility" | "cluster.relay_timeout") {
+        return "was removed in Flotilla 0.3.0; delete it".to_owned();
+    }
     let section = key.rsplit_once('.').map_or("", |(section, _)| section);
     let secrets = names.iter().filter(|name| setting::is_secret(&format!("{section}.{name}")));
     let files: String = secrets.map(|name| format!(", {name}_file")).collect();

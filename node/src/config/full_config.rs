@@ -13,7 +13,7 @@ use super::setting_checks::{SettingProblem, check_recovery_limits, require};
 use super::table::SETTINGS;
 use super::{
     App, AuthConfig, Config, ConfigError, DevMember, MetricsConfig, PresenceConfig, PublishConfig,
-    PushConfig, RecoveryConfig, TrialOptions, WebhookConfig, compatibility,
+    PushConfig, RecoveryConfig, TrialOptions, WebhookConfig,
 };
 use crate::server::PublishRules;
 use crate::server::auth::MayJoin;
@@ -29,8 +29,6 @@ pub struct FullConfig {
     pub base: Config,
     /// Whether a shutdown waits for Rust handlers and for the program's HTTP server.
     pub drain_handlers: bool,
-    /// Has no effect. A rollback to 0.1.11 needs it.
-    pub compatibility: Option<String>,
     /// Connection state recovery for all namespaces with replicated delivery.
     pub recovery: Option<RecoveryConfig>,
     pub metrics: MetricsConfig,
@@ -109,7 +107,6 @@ impl From<Config> for FullConfig {
         Self {
             base,
             drain_handlers: true,
-            compatibility: Some(compatibility::DEFAULT.to_owned()),
             recovery: None,
             metrics: MetricsConfig::default(),
             push: PushConfig::default(),
@@ -155,7 +152,6 @@ impl FullConfig {
 
     pub(super) fn find_invalid_setting(&self) -> Result<(), SettingProblem> {
         let Self { base, push, auth, .. } = self;
-        compatibility::check(self.compatibility.as_deref())?;
         check_development(self)?;
         // First, because namespaces inherit these values.
         self.recovery.iter().try_for_each(|it| check_recovery_limits("recovery", it))?;

@@ -10,7 +10,6 @@ mod addresses;
 mod admin_token;
 mod args;
 mod asked_command;
-mod compatibility;
 mod config_error;
 mod dev_member;
 mod development;

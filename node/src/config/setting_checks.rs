@@ -106,7 +106,8 @@ impl Config {
         require(
             self.cluster.highest_feature_level() >= FeatureLevel::FLOOR,
             "cluster.max_feature_level",
-            "must be at least 10, because no node serves below that level; remove it",
+            "must be at least 11, because no node serves below that level; remove it. In a running \
+             cluster, restart the nodes without it before you upgrade them",
         )?;
         self.raft.check().map_err(|e| invalid(e.key.to_owned(), e.problem))?;
         self.read_encryption()?;

@@ -51,8 +51,6 @@ impl FullConfig {
     /// this checks only the section `engine`.
     pub(crate) fn of_file(path: &std::path::Path) -> Result<Self, ConfigError> {
         let read = merge_with(&Args::default(), &[path.into()], [], Vec::new(), Reader::Command)?;
-        super::compatibility::check(read.config.compatibility.as_deref())
-            .map_err(|problem| read.places.error(problem))?;
         read.config.base.engine.check().map_err(|invalid| {
             let key = format!("engine.{}", invalid.key);
             read.places.error(SettingProblem { key, problem: invalid.reason.to_owned() })
@@ -226,7 +224,6 @@ fn convert(settings: Value, places: &Places) -> Result<FullConfig, ConfigError> 
     for (key, given) in settings.into_dict().unwrap_or_default() {
         match key.as_str() {
             "drain_handlers" => config.drain_handlers = read(&key, given, places)?,
-            "compatibility" => config.compatibility = read(&key, given, places)?,
             "recovery" => config.recovery = read_recovery(given, places)?,
             "metrics" => config.metrics = read(&key, given, places)?,
             "push" => config.push = read(&key, given, places)?,

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::setting::{Setting, settings};
 use super::values::SettingValue;
-use super::{App, Config, FullConfig, compatibility};
+use super::{App, Config, FullConfig};
 
 settings! {
     /// [Built-in applications](#built-in-applications) to run
@@ -22,10 +22,6 @@ settings! {
     "drain_rate" => base.drain_rate, bounds = "1 to 1000000";
     /// A shutdown waits for [Rust handlers and your HTTP server](server-api/axum.md#shutdown)
     "drain_handlers" => drain_handlers;
-    /// Has no effect. [A rollback to 0.1.11](upgrading.md#compatibility) needs it
-    "compatibility" => compatibility,
-        bounds = "a version from `0.1.9` on",
-        listed = |config| compatibility::listed(config.compatibility.as_deref()).into();
 
     /// Name of the node in logs. Give each node another name
     "node.name" => base.node.name, bounds = "1 to 64 printable ASCII characters, no spaces";
@@ -84,8 +80,8 @@ settings! {
     /// A silent node is declared dead this much later, so that a short stall costs no client. Relays
     /// last as long. The same on every node
     "cluster.stall_grace" => base.cluster.stall_grace,
-        bounds = "up to `1h`",
-        is_valid = |config| config.base.cluster.stall_grace <= Duration::from_secs(3600);
+        bounds = "`1ms` to `1h`",
+        is_valid = |config| (Duration::from_millis(1)..=Duration::from_hours(1)).contains(&config.base.cluster.stall_grace);
     /// A node that [reaches no majority](guarantees.md#a-node-is-unhealthy) of the voters for this long
     /// closes its connections
     "cluster.isolation_timeout" => base.cluster.isolation_timeout,
@@ -97,15 +93,9 @@ settings! {
         bounds = "`1s` to 1 day",
         default = "never",
         is_valid = |config| config.base.cluster.rebalance_after.is_none_or(|it| (1..=86_400).contains(&it.as_secs()));
-    /// Only if `cluster.stall_grace` is `0s`: a relayed connection outlasts this silence of its owner,
-    /// but at most `cluster.lease`
-    "cluster.relay_timeout" => base.cluster.relay_timeout,
-        bounds = "`2s` to `8s`",
-        default = "1 to 1.5 s",
-        is_valid = |config| config.base.cluster.relay_timeout.is_none_or(|it| (2000..=8000).contains(&it.as_millis()));
     /// Highest [feature level](upgrading.md#feature-levels) that the node agrees to
     "cluster.max_feature_level" => base.cluster.max_feature_level,
-        bounds = "from 10",
+        bounds = "from 11",
         default = "newest";
     /// Random secret for [encryption between nodes](encryption.md#between-nodes), the same on every
     /// node. Use `flotilla secret`: a passphrase can be guessed. A list of two while it is replaced

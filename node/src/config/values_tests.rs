@@ -51,7 +51,6 @@ const SWITCHES: &[&str] = &[
 ];
 const DURATIONS: &[&str] = &[
     "cluster.lease",
-    "cluster.relay_timeout",
     "cluster.stall_grace",
     "drain_delay",
     "drain_timeout",
@@ -358,7 +357,8 @@ const UNUSABLE: &[(&str, &str, &str)] = &[
     ("cluster.tls.ca", "\"/dev/null\"", "no certificate in PEM"),
     ("listen.tls.certificate", "\"/nowhere.pem\"", "/nowhere.pem cannot be read"),
     ("cluster.lease", "\"9999999years\"", "from 1s to 1h"),
-    ("cluster.stall_grace", "\"2h\"", "up to `1h`"),
+    ("cluster.stall_grace", "\"0s\"", "`1ms` to `1h`"),
+    ("cluster.stall_grace", "\"2h\"", "`1ms` to `1h`"),
     ("raft.threads", "100000", "at most 1024"),
     ("raft.heartbeat_interval", "\"0s\"", "at least 1ms"),
     ("raft.heartbeat_interval", "\"1us\"", "at least 1ms"),

@@ -204,7 +204,7 @@ impl Gateway {
         let config = Arc::new(config);
         let cluster = io.cluster().clone();
         let choice = WorkerChoice::of(config.prefer_own_workers);
-        let ends = EndOrder::new(node.lease).with_stall_grace(cluster.raft().stall_grace());
+        let ends = EndOrder::new(node.lease, cluster.raft().stall_grace());
         let router = Router::new(config.clone(), choice, ends, Instant::now());
         let signals = Arc::<Signals>::default();
         let gateway = Arc::new_cyclic(|gateway: &Weak<Self>| Self {

@@ -22,7 +22,7 @@ use crate::push::PushPort;
 use crate::server::Io;
 use crate::server::auth::USER_KEY;
 use crate::transport::{Pages, Transport};
-use crate::util::net::{self, Certificates, Dialer, NodeTls, Redial};
+use crate::util::net::{self, Certificates, Dialer, NodeTls};
 
 impl Node {
     /// If `register` fails, the node stops before it has served a client.
@@ -233,10 +233,7 @@ async fn start_backbone(
     tasks: &TaskTracker,
     stop_tasks: &CancellationToken,
 ) -> Result<Backbone, StartError> {
-    // A node must reach the leader within the grace, soon after the network has returned.
-    let redial =
-        if full.base.cluster.stall_grace.is_zero() { Redial::Never } else { Redial::Often };
-    let dialer = Dialer::with_redial(tls.clone(), redial);
+    let dialer = Dialer::with_tls(tls.clone());
     let options = parts::raft_options(&full.base, port.address.to_string(), dialer);
     let adapters = parts::adapter_settings(full);
     let incoming = net::incoming_with_tls(port.listener, tls);

@@ -343,6 +343,8 @@ fn check_config(settings: &SettingsReport) -> Result<(), Failure> {
 /// Also prints settings that cannot work, because their sources help to find the mistake.
 fn settings(settings: &SettingsReport) -> Result<(), Failure> {
     write!(io::stdout(), "{settings}")?;
+    // See "Written only for the last release" in proto/FORMATS.md.
+    writeln!(io::stdout(), r#"compatibility = "0.1.9"  # not a setting; for scripts of 0.2.0"#)?;
     print_warnings(&settings.warnings());
     print_notices(settings.notices());
     Ok(settings.check()?)

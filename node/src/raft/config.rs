@@ -46,9 +46,6 @@ pub struct ClusterConfig {
     /// long.
     #[serde(deserialize_with = "duration_or_never")]
     pub rebalance_after: Option<Duration>,
-    /// Without a stall grace, a relayed connection outlasts this silence of its owner.
-    #[serde(deserialize_with = "duration_or_never")]
-    pub relay_timeout: Option<Duration>,
 }
 
 impl Default for ClusterConfig {
@@ -66,7 +63,6 @@ impl Default for ClusterConfig {
             stall_grace: Duration::from_secs(2),
             isolation_timeout: Some(Duration::from_secs(30)),
             rebalance_after: None,
-            relay_timeout: None,
         }
     }
 }

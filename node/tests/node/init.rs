@@ -9,8 +9,7 @@ use tempfile::TempDir;
 
 const MACHINES: [&str; 2] = ["--nodes=10.0.0.1,10.0.0.2,10.0.0.3", "--domain=chat.example.com"];
 const CLUSTER: [&str; 3] = [MACHINES[0], MACHINES[1], "--app-on=all"];
-/// The line that each folder of 0.1.11 has.
-const COMPATIBILITY: &str = "compatibility = \"0.1.9\"\n";
+const OWN_SETTING: &str = "drain_rate = 500\n";
 
 struct Project(TempDir);
 
@@ -97,7 +96,7 @@ fn printed_command_for_development_accepts_the_settings() {
     }
 }
 
-/// The defaults that 0.1.11 lacks.
+/// Defaults that no generated file needs to repeat.
 const SAFE_VALUES: [&str; 4] = [
     "skip_middlewares = false",
     "drain_handlers = true",
@@ -106,7 +105,7 @@ const SAFE_VALUES: [&str; 4] = [
 ];
 
 #[test]
-fn only_http_gets_tokens_and_recovery_and_no_backend_gets_lines_for_a_rollback() {
+fn only_http_gets_tokens_and_recovery_and_no_backend_repeats_safe_defaults() {
     for (backend, apps, namespaces) in [
         ("node", "[\"gateway\"]", "[]"),
         ("python", "[\"gateway\"]", "[]"),
@@ -118,12 +117,11 @@ fn only_http_gets_tokens_and_recovery_and_no_backend_gets_lines_for_a_rollback()
         project.init(&CLUSTER);
         for name in ["settings.toml", "cluster.toml", "init.json"] {
             let text = project.read(name);
-            assert!(!text.contains("compatibility"), "{name}");
             assert!(!SAFE_VALUES.iter().any(|line| text.contains(line)), "{name}");
         }
         let settings = project.node_settings();
-        // `install` reads this default.
-        assert!(settings.lines().any(|it| it.starts_with(COMPATIBILITY.trim_end())), "{settings}");
+        // The `install` of 0.2.0 refuses a binary that does not print this line.
+        assert_has(&settings, "\ncompatibility = \"0.1.9\"");
         assert_eq!(settings.contains("\nrecovery = false"), backend != "http", "{backend}");
         for line in SAFE_VALUES.iter().filter(|it| backend == "http" || !it.starts_with("skip")) {
             assert_has(&settings, line);
@@ -172,7 +170,7 @@ fn recovery_flag_writes_the_large_window_and_changes_nothing_else() {
 fn recovery_flag_keeps_edited_settings_and_repeats_a_discarded_proposal() {
     let project = Project::new();
     project.init(&["--no-recovery"]);
-    let edited = project.read("settings.toml") + COMPATIBILITY;
+    let edited = project.read("settings.toml") + OWN_SETTING;
     project.write("settings.toml", &edited);
     for _ in 0..2 {
         let printed = project.init(&["--recovery"]);
@@ -180,7 +178,6 @@ fn recovery_flag_keeps_edited_settings_and_repeats_a_discarded_proposal() {
         assert_has(&printed, "Recovery is off");
         assert_eq!(project.read("settings.toml"), edited);
         let proposal = project.read("settings.toml.new");
-        assert_has(&proposal, COMPATIBILITY);
         assert_has(&proposal, "max_bytes = \"256 MiB\"");
         fs::remove_file(project.0.path().join("flotilla/settings.toml.new")).unwrap();
     }
@@ -268,17 +265,6 @@ fn only_new_settings_get_the_large_window() {
 }
 
 #[test]
-fn folder_with_compatibility_has_the_lines_for_a_rollback() {
-    let project = Project::new();
-    project.init(&["--backend=rust"]);
-    project.write("settings.toml", COMPATIBILITY);
-    project.init(&[&CLUSTER[..], &["--recovery"]].concat());
-    let text = project.read("settings.toml.new") + &project.read("cluster.toml");
-    SAFE_VALUES.iter().for_each(|line| assert_has(&text, line));
-    assert_has(&project.read("settings.toml.merged.new"), "skip_middlewares = false");
-}
-
-#[test]
 fn folder_with_the_name_of_a_script_is_kept() {
     let project = Project::new();
     fs::create_dir_all(project.0.path().join("flotilla/deploy")).unwrap();
@@ -311,10 +297,10 @@ fn secrets_are_private_and_ignored_by_git() {
 }
 
 #[test]
-fn later_run_keeps_secrets_edits_and_compatibility_and_updates_the_rest() {
+fn later_run_keeps_secrets_and_edits_and_updates_the_rest() {
     let project = Project::new();
     project.init(&["--recovery"]);
-    let settings = COMPATIBILITY.to_owned() + &project.read("settings.toml");
+    let settings = OWN_SETTING.to_owned() + &project.read("settings.toml");
     project.write("settings.toml", &settings);
     project.init(&CLUSTER);
     project.write("haproxy.cfg", &(project.read("haproxy.cfg") + "# mine\n"));
@@ -332,40 +318,20 @@ fn later_run_keeps_secrets_edits_and_compatibility_and_updates_the_rest() {
         assert_has(&project.read(name), "10.0.0.4");
     }
     assert_has(&printed, "from haproxy.cfg.new");
-    assert_has(&project.read("settings.toml.new"), COMPATIBILITY);
-
-    fs::remove_file(project.0.path().join("flotilla/settings.toml")).unwrap();
-    project.init(&[]);
-    assert_has(&project.read("settings.toml"), COMPATIBILITY);
 }
 
 #[test]
-fn removed_compatibility_does_not_return() {
-    let project = Project::new();
-    project.init(&[]);
-    let original = project.read("settings.toml");
-    project.write("settings.toml", &(COMPATIBILITY.to_owned() + &original));
-    project.init(&[]);
-    project.write("settings.toml", &original);
-    assert!(!project.init(&["--shared-state"]).contains("compatibility"));
-    for name in ["settings.toml", "init.json"] {
-        assert!(!project.read(name).contains("compatibility"), "{name}");
-    }
-}
-
-#[test]
-fn older_compatibility_is_refused_and_no_file_changes() {
+fn removed_setting_is_refused_and_no_file_changes() {
     let project = Project::new();
     project.init(&CLUSTER);
-    let older = COMPATIBILITY.replace("0.1.9", "0.1.8") + &project.read("settings.toml");
+    let older = format!("compatibility = \"0.1.9\"\n{}", project.read("settings.toml"));
     project.write("settings.toml", &older);
     let before = project.files();
     for flag in ["--nodes=10.0.0.1,10.0.0.2,10.0.0.4", "--no-recovery"] {
         let output = project.flotilla().args(["init", flag]).output().unwrap();
         assert!(!output.status.success(), "{flag}");
         let error = String::from_utf8_lossy(&output.stderr);
-        assert_has(&error, "0.1.8 is not supported");
-        assert_has(&error, "upgrade steps of 0.2.0 in CHANGELOG.md");
+        assert_has(&error, "compatibility: was removed");
         assert_eq!(project.files(), before);
     }
 }

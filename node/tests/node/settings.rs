@@ -29,12 +29,21 @@ fn refusal(args: &[&str], variables: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn settings_of_the_past_are_refused_and_later_values_cause_no_warning() {
-    let error = refusal(&["--check-config"], &[("FLOTILLA_COMPATIBILITY", "0.1.8")]);
-    assert!(error.contains("0.1.8 is not supported") && error.contains("upgrade steps"), "{error}");
-    let error = refusal(&["--check-config", "--set", "cluster.max_feature_level=9"], &[]);
-    assert!(error.contains("max_feature_level") && error.contains("at least 10"), "{error}");
-    for value in ["", "0.1.9", "99.0.0"] {
+fn removed_settings_and_values_are_refused_with_their_fix() {
+    for (setting, problem) in [
+        ("compatibility=0.1.9", "compatibility: was removed in Flotilla 0.3.0; delete it"),
+        ("cluster.relay_timeout=8s", "relay_timeout: was removed in Flotilla 0.3.0; delete it"),
+        ("cluster.stall_grace=0s", "`1ms` to `1h`"),
+        ("cluster.max_feature_level=10", "max_feature_level: must be at least 11"),
+    ] {
+        let error = refusal(&["--check-config", "--set", setting], &[]);
+        assert!(error.contains(problem), "{error}");
+    }
+}
+
+#[test]
+fn compatibility_variable_is_ignored_without_a_warning() {
+    for value in ["", "0.1.8", "0.1.9", "anything"] {
         let output = flotilla(&["--check-config"], &[("FLOTILLA_COMPATIBILITY", value)]);
         assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
     }

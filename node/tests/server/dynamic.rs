@@ -467,26 +467,6 @@ async fn emit_opens_no_namespace_and_a_parent_reaches_only_its_children_on_all_n
     stranger.expect(r#"4/tenant-7,{"message":"no key"}"#).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn at_level_10_a_pattern_does_not_reach_the_children_of_a_guarded_parent() {
-    let patterns = Mutex::new(Vec::new());
-    let register = |io: &Io| {
-        io.of_when(async |name: String, _| name == "/vault");
-        patterns.lock().unwrap().push(io.of_pattern("^/").unwrap());
-    };
-    let hold = |config: &mut Config| config.cluster.max_feature_level = Some(10);
-    let sender = start_with("n1", Vec::new(), hold, register).await;
-    let seeds = vec![sender.node.addresses().cluster.to_string()];
-    let join = |config: &mut Config| config.cluster.bootstrap_expect = 2;
-    let owner = start_with("n2", seeds, join, register).await;
-    let mut client = in_namespace(&owner, "/vault").await;
-    until("the socket", async || sender.io().of("/vault").all_sockets().pop()).await;
-    let public = patterns.into_inner().unwrap().remove(0);
-    public.emit("public", ()).await.unwrap();
-    sender.io().of("/vault").emit("own", ()).await.unwrap();
-    client.expect(r#"2/vault,["own"]"#).await;
-}
-
 #[tokio::test]
 async fn after_the_start_only_a_handler_declares_a_namespace() {
     let node = start(|_io| {}).await;

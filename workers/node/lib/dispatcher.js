@@ -120,8 +120,6 @@ class Dispatcher {
   stoppedAt = 0;
   maxDataBytes = Infinity;
   hasRecovery = false;
-  /** Whether `fetch` can tell the node its timeout. A node whose `cluster.stall_grace` is 0 has no use for it. */
-  hasFetchTimeout = false;
   /** @type {"dialling" | "serving" | "drained" | "released"} */
   state = "dialling";
   /** Whether the frame `release` was sent. From then on, other workers can have the sockets. */
@@ -182,6 +180,7 @@ class Dispatcher {
     const allow_request = worker.engine.checksHandshakes;
     const namespaces = (this.#namespaces = namespacesOf(worker.server));
     const abilities = {
+      // Only nodes of 0.2.0 read the six constants.
       admits: true,
       last_changes: true,
       lease: true,
@@ -353,7 +352,6 @@ class Dispatcher {
   #configure(welcome) {
     this.linkId = welcome.link;
     this.#incarnation = welcome.incarnation;
-    this.hasFetchTimeout = welcome.features.includes("fetch_timeout");
     this.maxDataBytes = welcome.max_data_bytes;
     this.#maxMessageBytes = welcome.max_message_bytes;
     this.hasRecovery = hasRecovery(welcome.settings);

@@ -116,7 +116,7 @@ class Fetches {
    */
   #timeLeft(calls) {
     const endsAt = calls.reduce((earliest, call) => Math.min(earliest, call.endsAt), Infinity);
-    if (!Number.isFinite(endsAt) || !this.#worker.dispatcher?.hasFetchTimeout) return "";
+    if (!Number.isFinite(endsAt)) return "";
     return `,${Math.max(0, Math.floor(endsAt - performance.now()))}`;
   }
 

@@ -20,8 +20,6 @@ function frameForNextLink(frame, socket) {
 }
 
 class KeptCalls {
-  /** Whether the cluster counts the calls. It does not below feature level 11. */
-  isCounted = false;
   /** From a frame `fenced` until the next `settled`. */
   isFenced = false;
   /** The number of the last call. */
@@ -63,7 +61,6 @@ class KeptCalls {
 
   /** @param {number} number of the last call that the cluster has */
   settle(number) {
-    this.isCounted = true;
     this.isFenced = false;
     const count = this.size - Math.max(this.sent - number, 0);
     if (count <= 0) return;
@@ -72,12 +69,6 @@ class KeptCalls {
     this.#attachments = this.#attachments.slice(count);
     this.#sockets = this.#sockets.slice(count);
     this.#sizes = this.#sizes.slice(count);
-  }
-
-  /** Drops all calls, because the cluster cannot tell which of them it has. */
-  stopCounting() {
-    this.settle(this.sent);
-    this.isCounted = false;
   }
 
   /** @param {(frame: string, attachments: readonly Buffer[], number: number) => void} write */

@@ -21,7 +21,7 @@ const { NO_LISTENER } = require("./websocket");
 /** @import { WebSocketClient } from "./websocket" */
 /**
  * @typedef {{ heartbeat_ms: number, timeout_ms: number, silence_ms?: number, max_message_bytes: number, max_data_bytes: number }} Limits
- * @typedef {Limits & { node: string, link: string, settled?: number, incarnation?: string | null, arrival?: string, port: number, tls: boolean, path: string, proxy_secret: string, settings: Record<string, unknown>, features: string[], placement?: string | null, takeover?: "restart" | "warn" | null, presence?: boolean, compatibility?: string | null }} Welcome
+ * @typedef {Limits & { node: string, link: string, settled: number, incarnation?: string | null, arrival?: string, port: number, tls: boolean, path: string, proxy_secret: string, settings: Record<string, unknown>, placement?: string | null, takeover?: "restart" | "warn" | null, presence?: boolean }} Welcome
  * @typedef {import("./websocket").Failure} Failure
  * @typedef {{ receive(frame: any[]): void, receiveSettings(offer: any): void, isUrgent(frame: any[]): boolean, dropBacklog(backlog: any[][]): void, finishFrames(): void, finishMessage(): void, noteDropped(): void, checkSilence(): void }} Receiver
  */

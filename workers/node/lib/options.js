@@ -3,7 +3,6 @@
 
 const { readFileSync } = require("node:fs");
 const { hostname } = require("node:os");
-const { checkCompatibility } = require("./compatibility");
 const { programName } = require("./program");
 const { printNotice } = require("./warnings");
 
@@ -134,7 +133,6 @@ function readOptions(options) {
     throw new Error("Set FLOTILLA_WORKER_URL (or the option flotilla.workerUrl) to a URL such as http://10.0.0.1:3000");
   if (!Array.isArray(localPaths) || !localPaths.every((path) => String(path).startsWith("/")))
     throw new Error("Set FLOTILLA_LOCAL_PATHS (or the option flotilla.localPaths) to paths such as /healthz,/metrics");
-  checkCompatibility();
   const hasUrl = String(url) !== "" || process.env.NODE_ENV === "production";
   return {
     /** Empty if there is no cluster, outside of production. */

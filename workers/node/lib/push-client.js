@@ -4,7 +4,6 @@
 const { randomInt, randomUUID } = require("node:crypto");
 const http = require("node:http");
 const https = require("node:https");
-const { checkCompatibility } = require("./compatibility");
 const { tlsOfEnvironment, variable } = require("./options");
 const { clearTimeout, delay, performance, setTimeout } = require("./timers");
 const { warn, warnOnce } = require("./warnings");
@@ -97,7 +96,6 @@ class PushClient {
 
   /** @param {import("../emitter").EmitterOptions} options */
   constructor(options) {
-    checkCompatibility();
     const {
       url = variable("FLOTILLA_PUSH_URL") ?? "",
       key = variable("FLOTILLA_PUSH_KEY"),

@@ -94,7 +94,7 @@ class SavedData {
     return this.isOutdated ? this.#outdatedText() : this.#withNotes(this.#text, this.#types);
   }
 
-  /** Workers of 0.1.11 show the last saved value in a fetch. */
+  /** Keeps the last saved value for readers that do not ask the worker of the socket. */
   #outdatedText() {
     const notes = { connection: this.#notes?.connection, isPartial: true };
     const text = JSON.stringify({ [NOTES_KEY]: notes, ...JSON.parse(this.#text) });

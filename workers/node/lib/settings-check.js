@@ -43,7 +43,7 @@ const settingsOf = ({ path, timeout_ms, settings }) => ({
 class SettingsCheck {
   /** Whether no node has welcomed this worker yet. Only then can a difference end it. */
   isDue = true;
-  /** @type {Set<string>} the settings that the user has chosen. A node of 0.1.11 does not name them */
+  /** @type {Set<string>} the settings that the user has chosen */
   #written = new Set();
   #isTrial = false;
   /** By `performance.now()`. */

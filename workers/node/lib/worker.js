@@ -4,7 +4,6 @@
 const { randomInt } = require("node:crypto");
 const { EventEmitter, once } = require("node:events");
 const { BacklogReports } = require("./backlog-reports");
-const { warnOfOlderNode } = require("./compatibility");
 const { Dialer, NOT_NEEDED, urlsAfter } = require("./dialer");
 const { Dispatcher } = require("./dispatcher");
 const { Engine } = require("./engine");
@@ -369,7 +368,6 @@ class Worker {
   adoptNode(url, welcome) {
     if (!this.#clientAddress || this.#hasWarnedOfLink) printNotice(`linked to the node ${welcome.node} at ${url.host}`);
     this.#hasWarnedOfLink = false;
-    warnOfOlderNode(welcome);
     const { port, tls, path, proxy_secret: secret } = welcome;
     const node = new URL(this.options.clientUrl || `${tls ? "https" : "http"}://${url.hostname}:${port}`);
     this.#clientAddress = { node, path: path.replace(/\/$/, ""), secret };
@@ -394,16 +392,8 @@ class Worker {
   /** @param {import("./link").Welcome} welcome of a new link */
   #resend({ settled }) {
     const { keptCalls, link } = this;
-    if (settled !== undefined) {
-      keptCalls.settle(settled);
-      keptCalls.resend((frame, attachments, number) => link?.write(frame, attachments, number));
-      return;
-    }
-    if (keptCalls.size > 0 && this.#lostLink)
-      warn(
-        `${keptCalls.size} emits or changes of the lost link may be lost, because the cluster no longer counts calls`,
-      );
-    keptCalls.stopCounting();
+    keptCalls.settle(settled);
+    keptCalls.resend((frame, attachments, number) => link?.write(frame, attachments, number));
   }
 
   #sendBacklog() {
@@ -461,7 +451,7 @@ class Worker {
     if (handle.link.isOpen) return this.#send(handle.link, frame, attachments, this.#kindNow(kind), handle);
     // The socket ends in a moment. Only a kept call can name it on the next link.
     const bytes = frameBytes(frame, attachments);
-    if (!this.keptCalls.isCounted || this.isStopped || !this.#makeRoomWithoutLink(kind, bytes)) return false;
+    if (this.isStopped || !this.#makeRoomWithoutLink(kind, bytes)) return false;
     if (!this.standbyEmits.mustWait) this.#keepBacklog();
     this.keptCalls.add(frame, attachments, bytes, handle);
     return true;
@@ -489,7 +479,6 @@ class Worker {
     const { keptCalls } = this;
     const isKept =
       kind !== Kind.TRANSIENT &&
-      keptCalls.isCounted &&
       (!keptCalls.isFenced || this.#makeRoom(kind, frameBytes(frame, attachments), FULL_WHILE_FENCED));
     const bytes = link.write(frame, attachments, isKept ? keptCalls.sent + 1 : 0);
     if (isKept && bytes > 0) keptCalls.add(frame, attachments, bytes, socket);

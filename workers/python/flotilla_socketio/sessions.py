@@ -11,7 +11,6 @@ Session = dict[str, Any]
 # A digest of the value for each key that the `connect` handler has written.
 Digests = dict[str, str]
 # Has the keys that `connect` has set and a later handler has removed, and the `Digests` under `WRITTEN`.
-# Workers of 0.1.11 hide only this key from the application, so the digests cannot stand beside it.
 HISTORY, WRITTEN = "flotilla:removed", "flotilla:connect"
 
 
@@ -50,7 +49,7 @@ def add_history(packed: Session, session: Session, written: Digests) -> None:
 
 
 def written_before(packed: Session) -> Digests:
-    """Workers of 0.1.11 have saved only a list of the removed keys."""
+    """A stored session can also have a list of the removed keys, without digests."""
     history = packed.get(HISTORY)
     return history.get(WRITTEN, {}) if isinstance(history, dict) else {}
 

@@ -11,7 +11,6 @@ from .guests import guests_of
 from .payload import room_name, room_names, target_rooms, to_json
 from .push import PushClient
 from .session import Filter, checked_filter
-from .settings import check_compatibility
 
 P = ParamSpec("P")
 # How the addresses of python-socketio's message queues begin.
@@ -57,7 +56,6 @@ class Emitter:
         timeout: float = 15,
         redis_options: object = None,
     ) -> None:
-        check_compatibility()
         self.json = json
         is_queue = isinstance(url, str) and url.startswith(QUEUES)
         self._client = functools.cache(lambda: PushClient(None if is_queue else url, key, timeout))

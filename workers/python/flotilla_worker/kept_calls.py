@@ -13,7 +13,6 @@ RESERVE_BYTES = 4 * 2**20
 NOT_KEPT = (
     "%d MiB of calls wait for a node that has no quorum. Further %s are lost if the link ends before their commit"
 )
-NOT_COUNTED = "%d emits or changes of the last link may be lost, because the next node cannot tell which have arrived"
 UNSETTLED = "%d emits or changes may be lost, because this worker stops before the cluster has confirmed them"
 
 # A frame, its size, and its number or 0.
@@ -41,8 +40,6 @@ class KeptCalls:
         self._hello: dict[str, object] = {}
         self._last_number = 0
         self._entries = deque[Entry]()
-        # Whether the node of the present link takes numbers.
-        self._is_counted = False
         self._is_fenced = False
         # The limits that have had their warning since the node was fenced.
         self._exceeded: set[int] = set()
@@ -56,18 +53,15 @@ class KeptCalls:
             self._hello = {"process": self._process, "link": self._links, "sent": self._last_number}
         return self._hello
 
-    def begin_link(self, settled: int | None) -> list[Entry]:
+    def begin_link(self, settled: int) -> list[Entry]:
         """Takes `settled` of the `welcome`. Returns the calls that the link must send first."""
-        if settled is None:
-            self._warn(NOT_COUNTED)
-        self.settle(self._last_number if settled is None else settled)
-        self._is_counted = settled is not None
+        self.settle(settled)
         self.has_failed = False
         return [(frame := for_later_link(kept), frame.size, number) for kept, _, number in self._entries]
 
     def add(self, frame: Payload, size: int) -> Entry:
         """The number is 0 if the call is not kept."""
-        if not self._is_counted or (self._is_fenced and self._exceeds_limit(frame)):
+        if self._is_fenced and self._exceeds_limit(frame):
             return frame, size, 0
         self._last_number += 1
         self.bytes += size
@@ -85,8 +79,7 @@ class KeptCalls:
         self._is_fenced = True
 
     def settle(self, number: int) -> None:
-        """Only a node that counts calls and has its lease sends `settled`."""
-        self._is_counted = True
+        """Only a node that has its lease sends `settled`."""
         self._is_fenced = False
         self._exceeded.clear()
         entries = self._entries
@@ -101,11 +94,8 @@ class KeptCalls:
         """The last calls on a healthy link are not settled either, but the node has them."""
         if (self.has_failed or self._is_fenced) and self._pid == os.getpid():
             self.has_failed = self._is_fenced = False
-            self._warn(UNSETTLED)
-
-    def _warn(self, message: str) -> None:
-        if self._entries:
-            self._log.warning(message, len(self._entries))
+            if self._entries:
+                self._log.warning(UNSETTLED, len(self._entries))
 
 
 def for_later_link(frame: Payload) -> Payload:

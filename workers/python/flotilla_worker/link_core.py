@@ -160,7 +160,7 @@ class LinkCore:
         self._outbox = Outbox(node.welcome["max_message_bytes"], wake, nodes.calls, host.calling_job)
         nodes.packet_limits.note_welcome(node.welcome)
         self._outbox.packet_limits = nodes.packet_limits
-        self._outbox.resend(node.welcome.get("settled"))
+        self._outbox.resend(node.welcome["settled"])
         self._backlog = BacklogReport(self._outbox)
         self._welcome = node.welcome
         # The node limits the frames that are not done.

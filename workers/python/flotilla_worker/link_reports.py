@@ -6,20 +6,13 @@ import sys
 from urllib.parse import urlsplit
 
 from .link_core import Node
-from .settings import COMPATIBILITY, Nodes, is_unsupported
-
-# A node of 0.1.11 without the setting `compatibility` behaves like this version.
-UNSET_COMPATIBILITY = "0.1.4"
-OTHER_BEHAVIOUR = (
-    'the node %s behaves like %s, but this worker always behaves like %s. Set compatibility = "%s" on all nodes'
-)
+from .settings import Nodes
 
 
 class LinkReports:
     def __init__(self, log: logging.Logger) -> None:
         self._log = log
         self._was_linked = False
-        self._has_warned = False
 
     def note_link(self, node: Node, nodes: Nodes) -> None:
         name = node.welcome.get("node")
@@ -35,7 +28,3 @@ class LinkReports:
                 sys.stderr.write(f"Flotilla: {line}\n")
         self._was_linked = True
         nodes.has_warned = False
-        compatibility = node.welcome.get("compatibility") or UNSET_COMPATIBILITY
-        if is_unsupported(compatibility) and not self._has_warned:
-            self._has_warned = True
-            self._log.warning(OTHER_BEHAVIOUR, name, compatibility, COMPATIBILITY, COMPATIBILITY)

@@ -82,7 +82,7 @@ class Outbox:
             self.wake()
         return True
 
-    def resend(self, settled: int | None) -> None:
+    def resend(self, settled: int) -> None:
         """Takes `settled` of the `welcome`, before any other frame is written."""
         self._first_frame_at = time.monotonic()
         for entry in self._calls.begin_link(settled):

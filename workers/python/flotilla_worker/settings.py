@@ -5,7 +5,6 @@ import logging
 import os
 import platform
 import random
-import re
 import signal
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -27,8 +26,6 @@ if TYPE_CHECKING:
 
 # Equal to the version in pyproject.toml.
 VERSION = "0.2.0"
-# The lowest value that the setting `compatibility` may have. No value changes the behaviour.
-COMPATIBILITY = "0.1.9"
 # Only Windows has SIGBREAK. uvicorn stops its processes with it there.
 STOP_SIGNALS = [getattr(signal, name) for name in ("SIGTERM", "SIGINT", "SIGBREAK") if hasattr(signal, name)]
 # Seconds in which a node must answer the hello, `drain` or `release`, unless a large message is under way.
@@ -84,22 +81,6 @@ def takes_over_at_once() -> bool:
     return choice == "immediate"
 
 
-def is_unsupported(compatibility: str) -> bool:
-    return [*map(int, compatibility.split("."))] < [*map(int, COMPATIBILITY.split("."))]
-
-
-def check_compatibility() -> None:
-    """Refuses a program that asks for the behaviour of an older version."""
-    version = os.environ.get("FLOTILLA_COMPATIBILITY", "").strip() or COMPATIBILITY
-    if not re.fullmatch(r"[0-9]+\.[0-9]+\.[0-9]+", version):
-        raise ConfigurationError(f"FLOTILLA_COMPATIBILITY is {version!r}. Remove it, or set it to {COMPATIBILITY}")
-    if is_unsupported(version):
-        raise ConfigurationError(
-            f"compatibility {version} is not supported: this version always behaves like {COMPATIBILITY}. "
-            f'Set "{COMPATIBILITY}" on Flotilla 0.1.11 first, and follow the upgrade steps of 0.2.0 in CHANGELOG.md'
-        )
-
-
 def is_unavailable(error: BaseException) -> bool:
     """Whether a node is silent or out of service. The system skips only the addresses that refuse a connection."""
     return isinstance(error, TimeoutError) or (isinstance(error, InvalidStatus) and error.response.status_code == 503)
@@ -133,7 +114,6 @@ class Nodes:
     def __init__(
         self, namespaces: Namespaces, calls: KeptCalls, program: str, url: str | None = None, key: str | None = None
     ) -> None:
-        check_compatibility()
         self.namespaces = namespaces
         self.calls = calls
         self.takeover = Takeover(takes_over_at_once(), log)
@@ -202,8 +182,9 @@ class Nodes:
             "name": worker_name(),
             "application": os.environ.get("FLOTILLA_APPLICATION", ""),
             "package": f"python {VERSION}",
-            "admits": True,
             "calls": self.calls.hello(is_move=ticket is not None),
+            # Only nodes of 0.2.0 read the six constants.
+            "admits": True,
             "last_changes": True,
             "lease": True,
             "moves": True,

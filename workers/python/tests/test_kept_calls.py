@@ -126,22 +126,6 @@ def test_call_that_exceeds_the_limit_of_the_next_node_is_dropped(process, caplog
     assert "too large" in caplog.text
 
 
-def test_numbering_begins_at_the_first_frame_settled(process, caplog):
-    process.relink(settled=None)
-    process.emit()
-    process.outbox.settle(0)
-    process.emit()
-    assert process.take_kinds() == ["emit", 1, "emit"]
-    assert not caplog.text
-
-
-def test_node_that_does_not_count_gets_no_repeated_call(process, caplog):
-    process.emit()
-    process.relink(settled=None)
-    assert process.take() == []
-    assert "1 emits or changes of the last link may be lost" in caplog.text
-
-
 def test_healthy_link_has_no_limit(process, caplog):
     for _ in range(21):
         process.emit(MIB)

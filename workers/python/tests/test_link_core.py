@@ -15,7 +15,7 @@ class Link:
         self.now = 100.0
         self.receiver = Mock()
         host = Mock(is_stopping=False, submitted_jobs=0, open_receiver=lambda _node, _outbox: self.receiver)
-        node = Node("ws://a:6001/v1/workers", "127.0.0.1", {"max_message_bytes": 2**20})
+        node = Node("ws://a:6001/v1/workers", "127.0.0.1", {"max_message_bytes": 2**20, "settled": 0})
         self.core = LinkCore(host, Mock(calls=KeptCalls(Mock())), node, wake=lambda: None, clock=lambda: self.now)
 
     def run_turn(self, handler_seconds=0.0):

@@ -1,4 +1,4 @@
-"""Saved sessions that pass between workers of 0.1.11 and newer ones."""
+"""Saved sessions that pass between workers, in each stored form."""
 
 import pytest
 

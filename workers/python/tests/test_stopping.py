@@ -10,7 +10,7 @@ from flotilla_worker import Worker
 from flotilla_worker.link_core import Node
 from flotilla_worker.outbox import Outbox
 
-WELCOME = {"node": "a", "compatibility": "0.1.9"}
+WELCOME = {"node": "a", "settled": 0}
 SOCKETS = [(1, "/", []), (2, "/", ["staff"]), (3, "/chat", [])]
 
 
@@ -35,9 +35,10 @@ class LinkedWorker:
         self.outbox.take_messages(0)
 
     def disconnect(self, **options):
-        """Returns the frames for the node."""
+        """Returns the frames for the node, without their sequence numbers."""
         self.worker.disconnect_sockets(**options)
-        return [frame for message, _size in self.outbox.take_messages(0) for frame in json.loads(message[0])[1:]]
+        items = [item for message, _size in self.outbox.take_messages(0) for item in json.loads(message[0])[1:]]
+        return [item for item in items if isinstance(item, list)]
 
 
 @pytest.fixture

@@ -65,7 +65,7 @@ test("a fetch asks until a large socket's worker answers, or the socket has ende
   const fetched = io.fetchSockets();
   for (const isComplete of [false, true]) {
     await list("ended", "late");
-    // A worker of 0.1.11 gives this answer.
+    // A worker without these sockets gives this answer.
     await answer(true, isComplete);
   }
   await list("late");

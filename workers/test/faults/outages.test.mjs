@@ -25,9 +25,9 @@ async function scripted(t, ...frames) {
 }
 
 async function answerInParts(link) {
-  const first = (await link.take("fetch")).at(-1);
+  const first = (await link.take("fetch"))[4];
   link.send(["sockets_part", first, [row("old")]], ["sockets", first, [], false]);
-  const second = (await link.take("fetch")).at(-1);
+  const second = (await link.take("fetch"))[4];
   link.send(...["ann", "bea"].map((id) => ["sockets_part", second, [row(id)]]), ["sockets", second, [row("cy")], true]);
 }
 
@@ -40,7 +40,7 @@ function spawn(t, app, nodes, env) {
 test("fetchSockets asks again after an incomplete answer and after a broken link, once for equal calls", async (t) => {
   const { node, io, link } = await scripted(t);
   const calls = Promise.all([io.in("deck").fetchSockets().then(ids), io.in("deck").allSockets()]);
-  const asks = [(await link.take("fetch")).at(-1), (await link.take("fetch")).at(-1)];
+  const asks = [(await link.take("fetch"))[4], (await link.take("fetch"))[4]];
   link.send(...asks.map((number) => ["sockets", number, [row("partial")], false]));
   await link.take("fetch");
   link.ws.terminate();

@@ -98,27 +98,15 @@ describe("a stall", { concurrency: 3 }, () => {
     return { healthy, sick, relayed, poll, before };
   }
 
-  test("without the grace, a relay ends before its silent owner is declared dead", async (t) => {
-    const { healthy, sick, poll } = await stopOwner(t, { "cluster.stall_grace": "0s" });
-    assert.match(await poll, /Session ID unknown/);
-    assert.doesNotMatch(healthy.output, /declaring a node dead/);
-    sick.process.child.kill("SIGCONT");
+  test("a relay outlasts a pause that breaks the link to the owner", async (t) => {
+    const { healthy, sick, relayed, poll, before } = await stopOwner(t, { "cluster.stall_grace": "8s" });
+    const post = relayed({ method: "POST", body: "40" });
+    await healthy.until("the lost link", () => healthy.output.includes("lost the link to the peer", before));
+    // The pings of the relay can be half a second behind those of the link.
+    await sick.pause(1);
+    assert.equal(await post, "ok");
+    assert.match(await poll, /^40\{"sid"/);
   });
-
-  for (const setting of ["cluster.relay_timeout", "cluster.stall_grace"]) {
-    test(`with ${setting}, a relay outlasts a pause that breaks the link to the owner`, async (t) => {
-      const { healthy, sick, relayed, poll, before } = await stopOwner(t, {
-        "cluster.stall_grace": "0s",
-        [setting]: "8s",
-      });
-      const post = relayed({ method: "POST", body: "40" });
-      await healthy.until("the lost link", () => healthy.output.includes("lost the link to the peer", before));
-      // The pings of the relay can be half a second behind those of the link.
-      await sick.pause(1);
-      assert.equal(await post, "ok");
-      assert.match(await poll, /^40\{"sid"/);
-    });
-  }
 
   test("an asyncio worker moves its link before it has worked off a backlog", async (t) => {
     const { site, healthy, sick } = await startSite(t, { "cluster.lease": "20s" });

@@ -6,7 +6,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import { pause } from "../lib/pause.mjs";
 import { ask, connect, next, open } from "../lib/clients.mjs";
 import { startCluster, until, untilWorkers } from "../lib/cluster.mjs";
-import { rawWorker } from "../lib/raw-worker.mjs";
+import { MANUAL_CHECKS, rawWorker } from "../lib/raw-worker.mjs";
 import { cut } from "../lib/returns.mjs";
 import { serve } from "../lib/servers.mjs";
 
@@ -26,7 +26,7 @@ function moveTo(client, node) {
 test("a recovery waits for the old worker, but not for ever", async (t) => {
   const cluster = await startThree(t, RECOVERY);
   const [first, second] = cluster.nodes;
-  const old = await rawWorker(t, cluster, first, { admits: true });
+  const old = await rawWorker(t, cluster, first, {}, MANUAL_CHECKS);
   const io = await serve(t, cluster, { node: second });
   await untilWorkers(cluster.nodes, 2);
 
@@ -142,7 +142,7 @@ for (const hadClient of [true, false]) {
 test("the clients of the only worker learn of its crash, and buffer their events", async (t) => {
   const cluster = await startCluster(t, 1, RECOVERY);
   const [node] = cluster.nodes;
-  const crashing = await rawWorker(t, cluster, node, { admits: true, reconnects: true });
+  const crashing = await rawWorker(t, cluster, node, { reconnects: true }, MANUAL_CHECKS);
   const client = open(t, node.url, { reconnection: true, reconnectionDelay: 50 });
   await crashing.take("connected");
   await node.until("a served client", async () => (await node.metric("flotilla_worker_pending_frames")) === 0);

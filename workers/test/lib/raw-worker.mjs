@@ -1,8 +1,12 @@
 // A worker that speaks the frames of workers/PROTOCOL.md itself, on a link to a real node.
 
+import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { WebSocket } from "ws";
 import { until, within } from "./until.mjs";
+
+/** Only nodes of 0.2.0 read these fields of the hello. */
+const ABILITIES = { admits: true, last_changes: true, lease: true, moves: true, presence: true, sockets_parts: true };
 
 let lastAsk = 0;
 
@@ -13,6 +17,11 @@ class RawWorker {
   sockets = new Map();
   /** Returns the frames that answer the `connect` of a new client. */
   onConnect = (number) => [["accept", number]];
+  /** Returns the frames that answer the `connect` of a recovered socket that must be checked. */
+  onCheck = (number) => [
+    ["admit", number],
+    ["accept", number],
+  ];
   onHelloSent = () => {};
 
   /** The worker handles no frame from the first one for which this is true. */
@@ -42,9 +51,10 @@ class RawWorker {
 
   #reply({ 0: kind, 1: number, 3: id, 5: stage, 11: login }) {
     if (kind === "namespace") return [["verdict", number, null]];
+    if (kind === "move") return [["moved", null]];
     if (kind !== "connect") return [];
     this.sockets.set(id, number);
-    if (login?.check) return [];
+    if (login.check) return this.onCheck(number);
     return stage === 0 ? this.onConnect(number) : [["accept", number]];
   }
 
@@ -83,6 +93,9 @@ class RawWorker {
   }
 }
 
+/** The hooks of a worker whose test answers the checks of recovered sockets itself. */
+export const MANUAL_CHECKS = { onCheck: () => [] };
+
 export const newAsk = () => (lastAsk += 1);
 
 /** Resolves to a worker that has its `welcome`, and that ends with the test `t`. */
@@ -91,7 +104,8 @@ export async function rawWorker(t, cluster, node, hello = {}, hooks = {}) {
   t.after(() => ws.terminate());
   await within("a link", once(ws, "open"));
   const worker = Object.assign(new RawWorker(ws), hooks);
-  ws.send(JSON.stringify({ version: 1, namespaces: ["*"], ...hello }));
+  const calls = { process: randomUUID(), link: 1, sent: 0 };
+  ws.send(JSON.stringify({ version: 1, namespaces: ["*"], calls, ...ABILITIES, ...hello }));
   worker.onHelloSent();
   [, worker.welcome] = await worker.take("welcome");
   return worker;

@@ -4,27 +4,10 @@ import { once } from "node:events";
 import { WebSocketServer } from "ws";
 import { until } from "./cluster.mjs";
 
-/** What a node offers, except for `fetch_timeout`, which it lacks with `cluster.stall_grace = "0s"`. */
-const FEATURES = [
-  "sessions",
-  "presence",
-  "namespaces",
-  "own_sockets",
-  "except_sockets",
-  "confirmed_rooms",
-  "reports",
-  "direct",
-  "outbox",
-  "connect_reports",
-  "kept_adapter",
-  "data_copies",
-];
-
 export const WELCOME = {
   node: "scripted",
   link: "scripted",
-  compatibility: "0.1.9",
-  features: FEATURES,
+  settled: 0,
   port: 1,
   tls: false,
   path: "/socket.io/",
@@ -34,6 +17,9 @@ export const WELCOME = {
   timeout_ms: 240_000,
   max_message_bytes: 100_000,
 };
+
+/** By default, the cluster has all calls of the earlier links, so the worker resends none. */
+const welcomeFor = ({ hello }) => ({ ...WELCOME, settled: hello.calls.sent });
 
 /**
  * A port that takes workers as a node does. The test reads and writes the frames of each link.
@@ -80,7 +66,7 @@ export async function scriptedNode(t, options) {
     workersUrl: `ws://127.0.0.1:${port.address().port}`,
     /**
      * Sends `settings` on the next link, as a node does if the hello has `checks_settings`. `link.take("options")` is
-     * the reply, and `link.welcome()` continues. Without this call, the node behaves like one of 0.1.11.
+     * the reply, and `link.welcome()` continues. Without this call, the node skips the check.
      * @param {{settings?: object, written?: string[], trial?: boolean, path?: string, timeout_ms?: number}} [offer]
      */
     async offerSettings(offer) {
@@ -89,11 +75,13 @@ export async function scriptedNode(t, options) {
       const frame = { path: "/socket.io", timeout_ms, settings, written: [], trial: false, ...offer };
       link.send(["settings", frame]);
       const same = { path: frame.path, timeout_ms: frame.timeout_ms, settings: frame.settings };
-      return Object.assign(link, { welcome: (more) => link.send(["welcome", { ...WELCOME, ...same, ...more }]) });
+      return Object.assign(link, {
+        welcome: (more) => link.send(["welcome", { ...welcomeFor(link), ...same, ...more }]),
+      });
     },
     async link(welcome, ...frames) {
       const link = await until("a link", nextOpenLink);
-      link.send(["welcome", { ...WELCOME, ...welcome }], ...frames);
+      link.send(["welcome", { ...welcomeFor(link), ...welcome }], ...frames);
       return link;
     },
   };

@@ -95,7 +95,6 @@ test("a worker with clients at two nodes", async (t) => {
   const [own, other, third] = cluster.nodes;
   const worker = await rawWorker(t, cluster, own);
   await untilWorkers(cluster.nodes, 1);
-  assert.ok(["direct", "outbox"].every((feature) => worker.welcome.features.includes(feature)));
 
   for (const [place, node] of Object.entries({ own, other })) {
     await t.test(`gets 3,000 acks of a client at the ${place} node`, async (t) => {

@@ -112,11 +112,12 @@ describe("an agent", { concurrency: 3 }, () => {
     const ack = ask(clients[1], "work");
     const event = await worker.take("event");
     const stopped = nodes[0].stop("SIGTERM");
-    await worker.take("stopping");
+    await worker.take("move");
     await rarely("a long wait", () => nodes[0].metric("flotilla_workers_overloaded"));
     worker.send(ackOf(event));
     worker.resume();
     assert.equal(await ack, "ok");
+    await worker.take("stopping");
     await worker.release();
     await untilWorkers([nodes[1]], 0);
     worker.ws.close();

@@ -55,11 +55,8 @@ test("replicated effects get numbers, and no other frame does", async (t) => {
   assert.deepEqual(await numbered(link), expected);
 });
 
-test("numbers begin with the first settled, and not for a socket in the middleware", async (t) => {
+test("the calls for a socket in the middleware get no number, except for removals", async (t) => {
   const { io, link } = await scriptedServer(t);
-  io.emit("early");
-  assert.deepEqual(await numbered(link), []);
-  link.send(["settled", 0]);
   const socket = await new Promise((resolve) => {
     io.use(resolve);
     link.send(connectFrame(1, { stage: 0 }));
@@ -173,17 +170,6 @@ test("a move resends nothing, but a handover and a new start do, without a warni
   await io.close();
   const [last] = await Promise.all([relink({ settled: 1 }), io.start()]);
   assert.deepEqual([await numbered(last), last.hello.replaces, warnings()], [["2 second"], undefined, ""]);
-});
-
-test("a cluster that no longer counts gets no old call, and the worker warns", async (t) => {
-  const { io, relink, socket, breakLink, warnings } = await start(t);
-  io.emit("old");
-  breakLink();
-  socket.leave("deck");
-  io.emit("backlog");
-  const next = await relink({ settled: undefined });
-  assert.deepEqual([(await sync(next)).map(nameOf), next.calls], [["backlog"], []]);
-  assert.match(warnings(), /2 emits or changes of the lost link may be lost/);
 });
 
 test("the limit applies only without a link, and leaves a reserve for removals", async (t) => {

@@ -17,7 +17,7 @@ const LONG_LEASE = { "cluster.lease": "10m", "raft.replace_voter_after": "10m" }
 const emit = (value, rooms = []) => ["emit", "/", rooms, [], ["value", value], 0, 0, 0, 0];
 /** The calls with these numbers, each of which emits its number. */
 const emits = (...numbers) => numbers.flatMap((number) => [number, emit(number)]);
-const helloOf = (link, sent) => ({ name: "ann", lease: true, calls: { process: "of ann", link, sent } });
+const helloOf = (link, sent) => ({ name: "ann", calls: { process: "of ann", link, sent } });
 
 function collectValues(client) {
   const values = [];
@@ -31,12 +31,7 @@ function collectValues(client) {
   return { values, untilValue };
 }
 
-/** Resolves to a worker that numbers its calls. A new cluster reaches its feature level a moment after its start. */
-async function countedWorker(t, cluster, node, hello) {
-  const worker = await rawWorker(t, cluster, node, { ...helloOf(1, 0), ...hello });
-  if (worker.welcome.settled === undefined) await worker.take("settled");
-  return worker;
-}
+const countedWorker = (t, cluster, node, hello) => rawWorker(t, cluster, node, { ...helloOf(1, 0), ...hello });
 
 /** The `sick` node is a learner, so that its faults cause no election. Another worker serves the client. */
 async function startSite(t, settings) {
@@ -118,7 +113,7 @@ describe("a worker's new link", { concurrency: 3 }, () => {
   test("repeats a leave for a socket that has recovered meanwhile, but no join", async (t) => {
     const cluster = await startCluster(t, 1, { "recovery.skip_middlewares": true });
     const [node] = cluster.nodes;
-    const old = await countedWorker(t, cluster, node, { admits: true, reconnects: true });
+    const old = await countedWorker(t, cluster, node, { reconnects: true });
     const client = await connect(t, node.url);
     const { values, untilValue } = collectValues(client);
     const { 1: number, 11: login } = await old.take("connect");

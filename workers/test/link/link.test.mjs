@@ -56,7 +56,7 @@ test("a moved link keeps its sockets, running handlers and questions, and counts
   await admit(link, 1, 2);
   link.send(event(1, 7, "slow"));
   const fetched = io.fetchSockets();
-  const ask = (await link.take("fetch")).at(-1);
+  const ask = (await link.take("fetch"))[4];
   await sync(link);
 
   link.send(["move", "a ticket"]);

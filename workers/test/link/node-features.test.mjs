@@ -285,7 +285,6 @@ test("on three nodes", async (t) => {
     await t.test(`the clients of the last worker with a kept adapter are closed when it ${how}`, async (t) => {
       await untilWorkers(cluster.nodes, 0);
       const worker = await rawWorker(t, cluster, first, { kept_adapter: true });
-      assert.ok(worker.welcome.features.includes("kept_adapter"));
       await untilWorkers(cluster.nodes, 1);
       const clients = [await clientOf(t, worker, first, "/"), await clientOf(t, worker, second, "/kept")];
       await end(worker);

@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { startCluster, untilWorkers } from "../lib/cluster.mjs";
 import { rawClient } from "../lib/raw-client.mjs";
-import { newAsk, rawWorker } from "../lib/raw-worker.mjs";
+import { MANUAL_CHECKS, newAsk, rawWorker } from "../lib/raw-worker.mjs";
 
 const OPTIONAL = "/optional";
 const REQUIRED = "/required";
@@ -17,9 +17,9 @@ const VOLATILE = 1;
 const DIRECT = 16;
 const FROM_CHECK = 32;
 
-async function link(t, cluster, hello = { admits: true }) {
+async function link(t, cluster, hello = {}) {
   await untilWorkers(cluster.nodes, 0);
-  const worker = await rawWorker(t, cluster, cluster.nodes[0], hello);
+  const worker = await rawWorker(t, cluster, cluster.nodes[0], hello, MANUAL_CHECKS);
   await untilWorkers(cluster.nodes, 1);
   return worker;
 }
@@ -200,22 +200,16 @@ test("the check of a recovered socket", async (t) => {
     });
   });
 
-  for (const [name, namespace, admits, names] of [
-    ["the next worker takes the check of a lost one over", REQUIRED, true, ["connect_error"]],
-    ["an optional check ends at a worker without admit", OPTIONAL, false, ["missed", "connect"]],
-    ["a required check begins anew at a worker without admit", REQUIRED, false, []],
-  ])
-    await t.test(name, async (t) => {
-      const lost = await link(t, cluster);
-      const { client, connect } = await comeBack(t, lost, other, namespace, await goOffline(t, lost, other, namespace));
-      lost.ws.terminate();
-      const worker = await link(t, cluster, { admits });
-      const number = await client.until("the socket", () => worker.sockets.get(connect[3]));
-      assert.equal((await worker.take("connect", number)).length, admits ? 12 : 11);
-      if (admits) worker.send(["refuse", number, {}]);
-      if (names.length === 0) await client.until("the close", () => client.isClosed);
-      await expectNames(client, names);
-    });
+  await t.test("the next worker takes the check of a lost one over", async (t) => {
+    const lost = await link(t, cluster);
+    const { client, connect } = await comeBack(t, lost, other, REQUIRED, await goOffline(t, lost, other, REQUIRED));
+    lost.ws.terminate();
+    const worker = await link(t, cluster);
+    const number = await client.until("the socket", () => worker.sockets.get(connect[3]));
+    assert.equal((await worker.take("connect", number))[11].check, "required");
+    worker.send(["refuse", number, {}]);
+    await expectNames(client, ["connect_error"]);
+  });
 });
 
 test("a client is closed if too much is held for it, or if its check never ends", async (t) => {
@@ -272,7 +266,7 @@ test("the sockets of a connection share a session, unless their worker separates
     [false, 1],
   ]) {
     const cluster = await startCluster(t, 1);
-    const worker = await link(t, cluster, { admits: true, separate_sessions });
+    const worker = await link(t, cluster, { separate_sessions });
     const client = await rawClient(t, cluster.nodes[0].url);
     for (const namespace of ["/red", "/blue"]) client.send("connect", namespace, {});
     const frames = [await worker.take("connect"), await worker.take("connect")];

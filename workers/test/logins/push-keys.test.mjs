@@ -24,20 +24,24 @@ for (const [name, file] of [
   ["@flotilla/socket.io", "namespaces.js"],
   ["flotilla_socketio", "namespaces.py"],
   ["flotilla_worker", "namespaces.py"],
-  ["a worker that does not name its namespaces"],
 ]) {
   test(`${name}: a key for / has all rights until a worker serves another namespace`, async (t) => {
     const cluster = await startCluster(t, 1, SETTINGS);
     const [own, other] = [cluster.nodes[0], await cluster.addNode(SETTINGS)];
-    if (file) cluster.spawn(path(`test/apps/${file}`), [own], { PACKAGE: name });
-    else await rawWorker(t, cluster, own, { namespaces: undefined });
+    cluster.spawn(path(`test/apps/${file}`), [own], { PACKAGE: name });
     const client = await connect(t, other.url);
     for (const node of cluster.nodes) assert.equal(await statuses(node), "200,200");
 
-    if (file) await ask(client, "add");
-    // If a worker names no namespaces, only a client shows the new one.
-    await connect(t, other.url + (file ? "" : "/admin"));
+    await ask(client, "add");
+    await connect(t, other.url);
     for (const node of cluster.nodes)
       await node.until("the refusals", async () => (await statuses(node)) === "403,403");
   });
 }
+
+test("a worker that does not name its namespaces may serve any, so a key for / loses its full rights", async (t) => {
+  const cluster = await startCluster(t, 1, SETTINGS);
+  const [node] = cluster.nodes;
+  await rawWorker(t, cluster, node, { namespaces: undefined });
+  assert.equal(await statuses(node), "403,403");
+});

@@ -16,7 +16,7 @@ for (const [PACKAGE, echo] of Object.entries(ECHOES)) {
     const cluster = new Cluster();
     t.after(() => cluster.stop());
     const node = await scriptedNode(t);
-    const worker = cluster.spawn(path("test/apps/compatibility.py"), [node], { PACKAGE });
+    const worker = cluster.spawn(path("test/apps/either_package.py"), [node], { PACKAGE });
     const link = await node.link({ placement: "query" }, connect(1));
     await link.take("accept");
     link.send(["connected", 1], ["event", 1, ["echo", 7], 0, 1]);

@@ -28,7 +28,7 @@ async function serveFromMemory(t, cluster, node, memory) {
 }
 
 /** Resolves when the active worker has begun to stop. These workers take no lease, so only a client asks for the key. */
-async function duringFailover(t, settings, hello = { allow_request: true, admits: true }) {
+async function duringFailover(t, settings, hello = { allow_request: true }) {
   const cluster = await startCluster(t, 1, { ...SINGLE, ...settings });
   const [node] = cluster.nodes;
   const active = await rawWorker(t, cluster, node, { name: "active", ...hello });

@@ -126,7 +126,7 @@ describe("a Python server", { concurrency: 2 }, () => {
     });
   }
 
-  test("only warns at a node of 0.1.11, and asks no later node", async (t) => {
+  test("only warns once a node has welcomed it, and asks no later node", async (t) => {
     const [app, node] = await start(t, ASGI(OPTIONS));
     const first = await node.link();
     await app.says(/linked to the node/);

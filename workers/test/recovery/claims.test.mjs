@@ -72,9 +72,12 @@ test("a recovery that fails leaves no client connected without a worker", async 
 });
 
 test("a claim that is refused in stage 0 closes the connection whose socket the worker has dropped", async (t) => {
-  const cluster = await startCluster(t, 1, WITH_MIDDLEWARE);
-  const [node] = cluster.nodes;
+  const cluster = await startCluster(t, 3, { ...WITH_MIDDLEWARE, "gateway.prefer_own_workers": true });
+  const [node, other] = cluster.nodes;
   const worker = await rawWorker(t, cluster, node);
+  // While a worker with a kept adapter is linked, the check of a recovery comes in stage 0.
+  await rawWorker(t, cluster, other, { kept_adapter: true });
+  await node.until("the other worker", () => node.metric("flotilla_remote_workers"));
   const client = await connect(t, node.url);
   worker.onConnect = (number) => [["refuse", number, {}]];
   const ended = next(client, "disconnect");

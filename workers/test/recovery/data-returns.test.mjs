@@ -84,26 +84,7 @@ for (const app of ["stored.js", "stored.py", "stored_data.py"]) {
   });
 }
 
-test("a worker that does not offer its last changes keeps neither the late join nor the late data", async (t) => {
-  const cluster = await start(t, 1, WITHOUT_CHECK);
-  const [node] = cluster.nodes;
-  const worker = await rawWorker(t, cluster, node, {}, { stallsAt: ([kind]) => kind === "disconnected" });
-  const client = await connect(t, node.url);
-  const [number] = worker.sockets.values();
-  worker.send(["data", number, { room: "lobby" }], ["join", number, ["lobby"]], ["send", number, ["joined"], 0, 0, 0]);
-  await next(client, "joined");
-  await cut(client);
-  await worker.take("disconnected");
-  worker.send(["leave", number, ["lobby"]], ["data", number, { room: "none" }]);
-  worker.resume();
-  await untilHandled(node);
-  await worker.take("connect");
-  await returnTo(client, node);
-  const { 8: rooms, 9: data } = await worker.take("connect");
-  assert.deepEqual([rooms.filter((room) => room !== client.id), data], [["lobby"], { room: "lobby" }]);
-});
-
-test("the late data of such a worker reaches the next one, which handles the remaining events", async (t) => {
+test("the late data of a worker reaches the next one, which handles the remaining events", async (t) => {
   const cluster = await start(t, 3);
   const [own, other] = cluster.nodes;
   for (const node of [own, other]) {

@@ -36,7 +36,7 @@ test("middleware that allows one login for each user does not find the socket th
   const { io, link } = await scriptedServer(t);
   const found = new Promise((resolve) => io.use(() => resolve(io.in("ann").fetchSockets())));
   link.send(connectFrame(1, { stage: 2, auth: { pid: "pid" }, rooms: ["ann"], check: "required" }));
-  const ask = (await link.take("fetch")).at(-1);
+  const ask = (await link.take("fetch"))[4];
   const rows = ["s1", "s2"].map((id) => ({ id, rooms: [id, "ann"], data: {}, handshake: {} }));
   link.send(["sockets", ask, rows, true]);
   assert.deepEqual(

@@ -81,7 +81,7 @@ test("pings, and an option that no setting can express, only warn", async (t) =>
   assert.match(output, /FlotillaWarning[^]*ping_interval = "1000ms"\n# cors is a function/);
 });
 
-test("a worker only warns at a node of 0.1.11, and no longer checks once it has served", async (t) => {
+test("a worker that a node has welcomed only warns of differences, and asks no later node", async (t) => {
   const node = await scriptedNode(t);
   const io = new Server({ ...LARGE, flotilla: { url: node.workersUrl, drainTimeout: 0 } });
   t.after(() => io.close());

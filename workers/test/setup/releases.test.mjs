@@ -120,8 +120,8 @@ for (const app of ["counter.js", "counter.py"]) {
   test(`${app}: a worker links to a node of the other version without a warning`, async (t) => {
     const program = releasedProgram(t, NEWEST_RELEASE);
     if (!program || !hasSources(t, NEWEST_RELEASE)) return;
-    const { cluster, released } = prepare(t, [program, FLOTILLA]);
-    const [releasedNode, currentNode] = (await cluster.start(2)).nodes;
+    const { cluster, released } = prepare(t, [program, FLOTILLA, FLOTILLA]);
+    const [releasedNode, currentNode] = (await cluster.start(3)).nodes;
     const workers = [
       await startReleasedWorker(cluster, released, app, [currentNode]),
       await cluster.worker(app, [releasedNode]),

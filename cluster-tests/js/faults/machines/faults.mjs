@@ -2,7 +2,6 @@
 
 import { setTimeout as delay } from "node:timers/promises";
 
-const NO_GRACE = { "cluster.stall_grace": "0s" };
 /** The time that `deploy` needs to copy and check its files on the next machine. */
 const NEXT_MACHINE_MS = 5000;
 
@@ -64,6 +63,4 @@ export const FAULTS = {
     systems: BOTH,
     inject: ({ site }) => Promise.all(site.hosts.map(({ disk }) => disk.delaySyncs(0.2, () => delay(8000)))),
   },
-  "no-grace-cut-4s": { systems: ["flotilla"], settings: NO_GRACE, inject: cut(4000) },
-  "no-grace-death": { systems: ["flotilla"], settings: NO_GRACE, inject: die },
 };

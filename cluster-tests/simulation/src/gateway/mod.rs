@@ -84,7 +84,6 @@ struct Setup {
     has_bug: bool,
     clients: ClientKind,
     has_placement: bool,
-    has_leases: bool,
     is_seamless: bool,
     /// Otherwise the workers find no node to move to, and hand over when their node stops.
     workers_move: bool,
@@ -140,7 +139,6 @@ pub fn serve_clients(seed: u64, cuts_move: bool, bug: Option<GatewayBug>) -> Ser
     let setup = Arc::new(Setup {
         has_bug: bug.is_some(),
         has_placement: seed.is_multiple_of(3),
-        has_leases: seed.is_multiple_of(2),
         is_seamless: !seed.is_multiple_of(4),
         workers_move: !seed.is_multiple_of(7) || cuts_move,
         workers_return: seed.is_multiple_of(5) && !cuts_move,

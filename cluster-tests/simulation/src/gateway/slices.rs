@@ -50,9 +50,10 @@ pub fn serve_subscribers(seed: u64) -> Served {
     let mut draw = Sequence::new(seed);
     // Only the last size puts several sockets into a slice.
     set_step_size(Some([1, 1, 2, 3, 10][draw.below(5) as usize]));
+    // The fixed seeds depend on the number of draws.
+    draw.below(2);
     let setup = Arc::new(Setup {
         clients: ClientKind::Subscribers,
-        has_leases: draw.below(2) == 0,
         is_seamless: draw.below(4) > 0,
         workers_move: draw.below(4) > 0,
         skips_middlewares: draw.below(2) == 0,

@@ -56,11 +56,12 @@ pub fn serve_users(seed: u64, only: Option<UserFault>, bug: Option<GatewayBug>) 
     let _seeded = random::seed_thread(seed);
     GatewayBug::plant(bug);
     let mut draw = Sequence::new(seed);
+    // The fixed seeds depend on the number of draws.
+    draw.below(2);
     let setup = Arc::new(Setup {
         has_bug: bug.is_some(),
         clients: ClientKind::Users,
         has_placement: seed.is_multiple_of(5),
-        has_leases: draw.below(2) == 0,
         is_seamless: seed.is_multiple_of(2),
         workers_move: draw.below(4) > 0 || only == Some(UserFault::CutOffDuringMove),
         skips_middlewares: draw.below(2) == 0,

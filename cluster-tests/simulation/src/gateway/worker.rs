@@ -47,10 +47,8 @@ enum LinkPhase {
 
 /// Dials one machine after the other, whenever a link ends.
 pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) -> turmoil::Result {
-    let mut hello = json!({
-        "version": 1, "name": WORKERS[worker], "moves": true, "admits": true, "lease": setup.has_leases,
-        "reconnects": !setup.is_seamless, "last_changes": true,
-    });
+    let mut hello =
+        json!({"version": 1, "name": WORKERS[worker], "reconnects": !setup.is_seamless});
     let preferred = setup.workers_return.then_some(machine);
     let mut lost_link = Value::Null;
     let mut links = 0;
@@ -185,10 +183,8 @@ struct Link<'a> {
 impl Link<'_> {
     /// Returns `Ok` after a handover.
     async fn serve(&mut self, first_frames: Vec<Value>) -> turmoil::Result {
-        if let Some(settled) = first_frames[0][1]["settled"].as_u64() {
-            self.calls.settle(settled);
-            self.send(self.calls.repeat()).await?;
-        }
+        self.calls.settle(first_frames[0][1]["settled"].as_u64().ok_or("no welcome")?);
+        self.send(self.calls.repeat()).await?;
         self.handle_message(&first_frames).await?;
         let mut ticks = interval(TICK);
         while self.phase != LinkPhase::Released {

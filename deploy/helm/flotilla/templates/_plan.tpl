@@ -13,7 +13,7 @@ each upgrade. So a value that was added to the chart may be missing, and a path 
     {{- include "flotilla.readInstalled" . }}
     {{- include "flotilla.checkName" . }}
     {{- include "flotilla.planSettings" . }}
-    {{- include "flotilla.checkCompatibility" . }}
+    {{- include "flotilla.checkRemoved" . }}
     {{- include "flotilla.planOff" . }}
     {{- include "flotilla.planPaths" . }}
     {{- include "flotilla.checkScaling" . }}

@@ -60,21 +60,27 @@
   {{- end }}
 {{- end }}
 
-{{/* Nodes and workers do not start with a `compatibility` below 0.1.9. This refuses it before a rollout stops a pod. */}}
-{{- define "flotilla.checkCompatibility" }}
-  {{- $values := list (get .plan.settings "compatibility") }}
-  {{- $variables := .Values.extraEnv | default list }}
-  {{- if (.Values.workers).enabled }}{{ $variables = concat $variables (.Values.workers.extraEnv | default list) }}{{ end }}
-  {{- range $variables }}
-    {{- if eq .name "FLOTILLA_COMPATIBILITY" }}{{ $values = append $values (toString .value) }}{{ end }}
+{{/* Refuses removed settings and values before a rollout stops a pod. */}}
+{{- define "flotilla.checkRemoved" }}
+  {{- $given := deepCopy .plan.settings }}
+  {{- range .Values.extraEnv }}
+    {{- if hasPrefix "FLOTILLA_CLUSTER__" .name }}
+      {{- $_ := set $given (trimPrefix "FLOTILLA_" .name | lower | replace "__" ".") (toString .value) }}
+    {{- end }}
   {{- end }}
   {{- range .Values.args }}
-    {{- $setting := toString . | trimPrefix "--set=" }}
-    {{- if hasPrefix "compatibility=" $setting }}{{ $values = append $values (trimPrefix "compatibility=" $setting) }}{{ end }}
+    {{- $setting := toString . | trimPrefix "--set=" | splitn "=" 2 }}
+    {{- if contains "=" (toString .) }}{{ $_ := set $given $setting._0 (index $setting "_1") }}{{ end }}
   {{- end }}
-  {{- range $values }}
-    {{- if regexMatch `^0\.(0\.\d+|1\.[0-8])$` . }}
-      {{- fail (printf `compatibility %s is not supported: this version always behaves like 0.1.9. Set "0.1.9" on Flotilla 0.1.11 first, and follow the upgrade steps of 0.2.0 in CHANGELOG.md` .) }}
+  {{- $rules := list
+    (list "compatibility" `` "was removed; delete it")
+    (list "cluster.relay_timeout" `` "was removed; delete it")
+    (list "cluster.stall_grace" `^0+ *[a-z]*$` "can no longer be 0; delete it")
+    (list "cluster.max_feature_level" `^10$` "must be at least 11; first roll out Flotilla 0.2.0 without it") }}
+  {{- range $rules }}
+    {{- $key := first . }}
+    {{- if and (hasKey $given $key) (regexMatch (index . 1) (toString (get $given $key))) }}
+      {{- fail (printf "the setting %s %s. With --reuse-values, add --set settings.%s=null. See the upgrade steps of 0.3.0 in CHANGELOG.md" $key (last .) $key) }}
     {{- end }}
   {{- end }}
 {{- end }}

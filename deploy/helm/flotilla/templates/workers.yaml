@@ -9,10 +9,6 @@
 {{- with $plan.ports.push }}
   {{- $env = append $env (dict "name" "FLOTILLA_PUSH_URL" "value" (printf "http%s://%s-push:%s" $s (include "flotilla.fullname" $) .)) }}
 {{- end }}
-{{- with get $plan.settings "compatibility" }}
-  {{- /* Workers with the packages of 0.1.11 need it before their first link. */}}
-  {{- $env = append $env (dict "name" "FLOTILLA_COMPATIBILITY" "value" .) }}
-{{- end }}
 {{- with $workers.standbyEmits }}
   {{- $env = append $env (dict "name" "FLOTILLA_STANDBY_EMITS" "value" .) }}
 {{- end }}

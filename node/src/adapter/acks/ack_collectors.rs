@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -25,8 +25,6 @@ use crate::util::random;
 pub(in crate::adapter) struct AckCollectors {
     next_key: AtomicU64,
     open: Mutex<HashMap<u64, OpenCollector, FixedState>>,
-    /// Set with a stall grace.
-    notes_deadlines: AtomicBool,
     lapsed: Mutex<Vec<NodeId>>,
 }
 
@@ -47,7 +45,6 @@ impl Default for AckCollectors {
         Self {
             next_key: AtomicU64::new(random::number()),
             open: Mutex::default(),
-            notes_deadlines: AtomicBool::new(false),
             lapsed: Mutex::default(),
         }
     }
@@ -90,10 +87,6 @@ impl AckCollectors {
         for key in keys {
             self.feed(key, |collector| collector.handle_node_down(node));
         }
-    }
-
-    pub(super) fn note_deadlines(&self) {
-        self.notes_deadlines.store(true, Ordering::Relaxed);
     }
 
     /// The collectors with a deadline up to `due_by` stop waiting for the `lapsed` peers.
@@ -147,9 +140,7 @@ impl AnswersFuture {
 
     /// Lets the wait complete without [lapsed peers](super::lapsed_peers) before `timeout` ends.
     pub(crate) fn skip_lapsed_peers_within(&self, timeout: Duration) {
-        if self.ack_collectors.notes_deadlines.load(Ordering::Relaxed)
-            && let Some(open) = self.ack_collectors.open.locked().get_mut(&self.key)
-        {
+        if let Some(open) = self.ack_collectors.open.locked().get_mut(&self.key) {
             open.deadline = Instant::now().checked_add(timeout);
         }
     }
@@ -239,7 +230,6 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn emit_skips_a_lapsed_peer_only_when_it_is_due_and_waits_for_the_others() {
         let collectors = Arc::new(AckCollectors::default());
-        collectors.note_deadlines();
         let (now, timeout) = (Instant::now(), Duration::from_secs(4));
         let [(key, future), (probe, _open)] = [collectors.open(), collectors.open()];
         future.skip_lapsed_peers_within(timeout);

@@ -20,7 +20,6 @@ const LAST_MOMENT: Duration = Duration::from_millis(300);
 
 impl Cluster {
     pub(crate) async fn watch_lapsed_peers(self: Arc<Self>, lease: Duration, grace: Duration) {
-        self.ack_collectors.note_deadlines();
         // Without the grace, a death can come this early: the last renewal precedes the silence.
         let shortest = lease - lease / 6;
         // A peer that is still alive after this has only lost its link, and serves its clients.
@@ -43,7 +42,6 @@ impl Cluster {
         }
     }
 
-    /// Always empty without a stall grace.
     pub(crate) fn lapsed_peers(&self) -> Vec<NodeId> {
         self.ack_collectors.lapsed()
     }

@@ -65,8 +65,8 @@ use crate::protocol::socketio::Payload;
 use crate::protocol::socketio::codec::Kind;
 use crate::raft::{Receipt, Waiter};
 use crate::state::{
-    CallKey, Change, CloseMotive, FeatureLevel, Login, NO_CLAIM, Outcome, RoomAction, Rooms,
-    SessionId, SessionValue, SocketId, SocketUp, State, Target,
+    CallKey, Change, CloseMotive, Login, NO_CLAIM, Outcome, RoomAction, Rooms, SessionId,
+    SessionValue, SocketId, SocketUp, State, Target,
 };
 use crate::util::errors::ErrorKind;
 use crate::util::limits::WarningLimit;
@@ -153,9 +153,8 @@ impl Adapter {
         binding: Option<PidBinding>,
     ) -> Change {
         let recovery = self.recovery_of(&socket.recipient);
-        let has_parents = self.cluster.raft.feature_level() >= FeatureLevel::ELEVENTH;
         let up = Box::new(SocketUp {
-            parent: if has_parents { self.parent_key.load(Ordering::Relaxed) } else { 0 },
+            parent: self.parent_key.load(Ordering::Relaxed),
             socket: socket.recipient.id,
             pid: stored_pid(socket.pid, binding),
             namespace: self.name.clone(),

@@ -234,7 +234,6 @@ impl LocalNode {
             from_incarnation: self.incarnation(),
             to: to.node,
             to_incarnation: to.incarnation,
-            compatibility: "0.1.9".to_owned(),
         }
     }
 }

@@ -32,7 +32,6 @@ pub(crate) use self::peer_message::Message;
 use self::peer_message::OVERHEAD_BYTES;
 pub use self::peer_message::Question;
 pub(crate) use self::peer_message::{Broadcast, Inbound};
-pub(crate) use self::peer_message::{ack_with_socket, split_ack};
 pub(crate) use self::receiver::Service;
 pub(crate) use self::tunnel::{StopNotifier, Tunnel};
 pub(crate) use self::tunnels::Accepted;

@@ -11,9 +11,8 @@ pub(crate) enum Message {
     /// How many sockets of the sender got the packet that has this request key, and are expected
     /// to answer it.
     AckCount { request: u64, sockets: u32 },
-    /// One of these sockets has answered, or (`None`) has ended without an answer. Inside a
-    /// process, the JSON of an answer may have `@` and the id of its socket in front of it.
-    Ack { request: u64, payload: Option<Payload> },
+    /// One of these sockets has answered, or (`None`) has ended without an answer.
+    Ack { request: u64, socket: Option<SocketId>, payload: Option<Payload> },
     /// A question for the receiver's application, or about its sockets. `request` is the sender's
     /// key for the answer. `None` if it wants no answer.
     Ask { request: Option<u64>, namespace: Namespace, question: Question },
@@ -54,26 +53,6 @@ pub(crate) struct Broadcast {
 pub(crate) struct Inbound {
     pub(crate) from: NodeId,
     pub(crate) message: Message,
-}
-
-/// No JSON begins with this.
-const SOCKET_MARK: char = '@';
-
-/// Puts the socket that has answered into the payload of a [`Message::Ack`]. Nodes of 0.1.11
-/// send and expect this form.
-pub(crate) fn ack_with_socket(socket: SocketId, Payload { json, attachments }: Payload) -> Payload {
-    Payload { json: format!("{SOCKET_MARK}{socket}{json}").into(), attachments }
-}
-
-/// Reverses [`ack_with_socket`]. An answer to a question has no socket.
-pub(crate) fn split_ack(Payload { json, attachments }: Payload) -> (Option<SocketId>, Payload) {
-    let parts = json.strip_prefix(SOCKET_MARK).and_then(|rest| rest.split_at_checked(20));
-    match parts {
-        Some((socket, rest)) => {
-            (socket.parse().ok(), Payload { json: json.slice_ref(rest), attachments })
-        }
-        None => (None, Payload { json, attachments }),
-    }
 }
 
 /// The maximum size of a message without its texts and attachments.

@@ -191,7 +191,7 @@ async fn slow_peer_fills_its_queue_and_senders_do_not_wait() {
     let large = Payload { json: "x".repeat(1 << 20).into(), attachments: Vec::new() };
     let mut sent = 0;
     wait_until("Ann's queue is full behind Bob's", || {
-        let message = Message::Ack { request: sent, payload: Some(large.clone()) };
+        let message = Message::Ack { request: sent, socket: None, payload: Some(large.clone()) };
         let pushed = ann.peers.send(2, message);
         sent += u64::from(pushed.is_ok());
         bob.inbound.len() == INBOUND_FRAMES && pushed == Err(SendError::Full)
@@ -231,7 +231,7 @@ async fn message_that_is_too_large_is_refused() {
     let (_network, ann, bob) = pair().await;
     let payload =
         Payload { json: "[]".into(), attachments: vec![vec![0; MAX_MESSAGE_BYTES].into()] };
-    let message = Message::Ack { request: 0, payload: Some(payload) };
+    let message = Message::Ack { request: 0, socket: None, payload: Some(payload) };
     assert_eq!(ann.peers.send(2, message), Err(SendError::TooLarge));
     ann.stop().await;
     bob.stop().await;
@@ -415,7 +415,6 @@ fn hello() -> proto::Hello {
         from_incarnation: 10,
         to: 2,
         to_incarnation: 11,
-        compatibility: String::new(),
     }
 }
 

@@ -40,7 +40,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// After a cut, TCP needs a moment to send its segments again.
 const RESEND_MARGIN: Duration = Duration::from_millis(500);
 
-/// How long a patient request waits for an owner that has ended. That node may still respond.
+/// How long a request waits for an owner that has ended. That node may still respond.
 const ENDED_OWNER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How many accepted tunnels may wait for this node to serve them. Beyond that, the opening nodes
@@ -53,8 +53,8 @@ pub(crate) struct Tunnels(Arc<TunnelsShared>);
 
 struct TunnelsShared {
     peers: Peers,
-    /// How long a live owner may be silent, if that is longer than for other links.
-    max_silence: Option<Duration>,
+    /// How long a live owner may be silent.
+    max_silence: Duration,
     /// HTTP/2 connections for tunnels only, by owner.
     channels: Mutex<BTreeMap<NodeId, (Member, Channel)>>,
     /// The receiver of `accepting`. One task reads it.
@@ -86,11 +86,11 @@ pub(crate) enum OpenError {
 impl Tunnels {
     /// Creates tunnels between the nodes that `peers` knows. They outlast this `silence` of a live
     /// owner.
-    pub(crate) fn new(peers: Peers, silence: Option<Duration>) -> Self {
+    pub(crate) fn new(peers: Peers, silence: Duration) -> Self {
         let (accepting, accepted) = mpsc::channel(MAX_WAITING_TUNNELS);
         Self(Arc::new(TunnelsShared {
             peers,
-            max_silence: silence.map(|silence| silence + RESEND_MARGIN),
+            max_silence: silence + RESEND_MARGIN,
             channels: Mutex::default(),
             accepted: AsyncMutex::new(accepted),
             accepting,
@@ -135,8 +135,7 @@ impl Tunnels {
 
     /// Resolves when the owner has had enough time to accept a tunnel.
     async fn open_timeout(&self, owner_ended: &CancellationToken) {
-        let Some(max_silence) = self.0.max_silence else { return sleep(OPEN_TIMEOUT).await };
-        let rest = OPEN_TIMEOUT.max(max_silence) - ENDED_OWNER_TIMEOUT;
+        let rest = OPEN_TIMEOUT.max(self.0.max_silence) - ENDED_OWNER_TIMEOUT;
         sleep(ENDED_OWNER_TIMEOUT).await;
         owner_ended.run_until_cancelled(sleep(rest)).await;
     }
@@ -151,8 +150,7 @@ impl Tunnels {
         {
             return Ok(channel.clone());
         }
-        let max_silence = self.0.max_silence.unwrap_or_default();
-        let patience = Patience { max_silence, peer_ended: ended.clone() };
+        let patience = Patience { max_silence: self.0.max_silence, peer_ended: ended.clone() };
         let channel = peers.dialer.relay_channel(&owner.address, patience);
         let channel = channel.map_err(|error| OpenError::Unreachable(error.to_string()))?;
         channels.retain(|node, _| links.contains_key(node));

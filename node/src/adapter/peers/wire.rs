@@ -6,7 +6,7 @@ use flotilla_proto::peers as proto;
 use proto::ask::Question as AskQuestion;
 use proto::message::Kind;
 
-use super::peer_message::{Broadcast, Message, Question, ack_with_socket, split_ack};
+use super::peer_message::{Broadcast, Message, Question};
 use crate::protocol::socketio::Payload;
 use crate::raft::network::wire::{
     WireError, notice_from_wire, notice_to_wire, target_from_wire, target_to_wire,
@@ -35,12 +35,8 @@ pub(super) fn message_to_wire(message: Message) -> proto::Message {
         Message::AckCount { request, sockets } => {
             Kind::AckCount(proto::AckCount { request, sockets })
         }
-        Message::Ack { request, payload } => {
-            let (socket, payload) = payload.map(split_ack).unzip();
-            let socket = socket
-                .flatten()
-                .map(|id| Bytes::copy_from_slice(&id.to_bits()))
-                .unwrap_or_default();
+        Message::Ack { request, socket, payload } => {
+            let socket = socket.map(|id| Bytes::copy_from_slice(&id.to_bits())).unwrap_or_default();
             Kind::Ack(proto::Ack { request, payload: payload.map(payload_to_wire), socket })
         }
         Message::Ask { request, namespace, question } => Kind::Ask(proto::Ask {
@@ -84,14 +80,11 @@ pub(super) fn message_from_wire(message: proto::Message) -> Result<Option<Messag
         Kind::AckCount(proto::AckCount { request, sockets }) => {
             Message::AckCount { request, sockets }
         }
-        Kind::Ack(proto::Ack { request, payload, socket }) => {
-            let mut payload = payload.map(payload_from_wire).transpose()?;
-            if let Ok(bits) = socket[..].try_into() {
-                payload =
-                    payload.map(|payload| ack_with_socket(SocketId::from_bits(bits), payload));
-            }
-            Message::Ack { request, payload }
-        }
+        Kind::Ack(proto::Ack { request, payload, socket }) => Message::Ack {
+            request,
+            socket: socket[..].try_into().ok().map(SocketId::from_bits),
+            payload: payload.map(payload_from_wire).transpose()?,
+        },
         Kind::Ask(proto::Ask { request, namespace, question }) => Message::Ask {
             request,
             namespace: text(namespace)?,
@@ -173,10 +166,9 @@ mod tests {
     }
 
     #[test]
-    fn socket_of_an_ack_travels_beside_the_payload_that_older_nodes_read() {
+    fn socket_of_an_ack_travels_beside_the_payload() {
         let (socket, payload) = (SocketId::random(), broadcast().payload);
-        let ack =
-            Message::Ack { request: 1, payload: Some(ack_with_socket(socket, payload.clone())) };
+        let ack = Message::Ack { request: 1, socket: Some(socket), payload: Some(payload.clone()) };
         let Some(Kind::Ack(sent)) = message_to_wire(ack).kind else { panic!("an ack was sent") };
         assert_eq!(sent.payload, Some(payload_to_wire(payload)));
         assert_eq!(sent.socket[..], socket.to_bits());
@@ -188,11 +180,12 @@ mod tests {
             Message::Broadcast(broadcast()),
             Message::Broadcast(Broadcast { ack: None, target: Target::default(), ..broadcast() }),
             Message::AckCount { request: u64::MAX, sockets: 3 },
-            Message::Ack { request: 0, payload: None },
-            Message::Ack { request: 1, payload: Some(broadcast().payload) },
+            Message::Ack { request: 0, socket: None, payload: None },
+            Message::Ack { request: 1, socket: None, payload: Some(broadcast().payload) },
             Message::Ack {
                 request: 2,
-                payload: Some(ack_with_socket(SocketId::random(), broadcast().payload)),
+                socket: Some(SocketId::random()),
+                payload: Some(broadcast().payload),
             },
             ask(None, Question::ServerEvent(broadcast().payload)),
             ask(Some(0), Question::Details(Vec::new())),

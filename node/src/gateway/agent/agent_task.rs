@@ -162,7 +162,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
             if cause != EndCause::Other && !agent.link.phase.is_stopping() {
                 gateway.count_lost_worker(&agent.link.hello.name);
             }
-            // This worker dials another node after the close, and may number no calls.
+            // This worker dials another node after the close, and does not resend unnumbered calls.
             if has_left && gateway.stopping.is_cancelled() {
                 agent.complete_actions(&mut inputs).await;
             }
@@ -176,23 +176,6 @@ impl Gateway {
     /// The content of `welcome` for the worker of this agent.
     pub(super) fn welcome(&self, agent: u64) -> Value {
         let Self { config, node, .. } = self;
-        let mut features = vec![
-            "sessions",
-            "presence",
-            "namespaces",
-            "own_sockets",
-            "except_sockets",
-            "confirmed_rooms",
-            "reports",
-            "direct",
-            "outbox",
-            "connect_reports",
-            "kept_adapter",
-            "data_copies",
-        ];
-        if !self.stall_grace().is_zero() {
-            features.push("fetch_timeout");
-        }
         json!({
             "version": VERSION,
             "node": node.name,
@@ -205,8 +188,8 @@ impl Gateway {
             "timeout_ms": config.worker_timeout.as_millis() as u64,
             "max_message_bytes": config.max_message_bytes,
             "max_data_bytes": config.max_data_bytes,
-            "features": features,
-            // Without this, a worker of 0.1.11 behaves like 0.1.4.
+            // Only workers of 0.2.0 read these two. See proto/FORMATS.md.
+            "features": ["fetch_timeout"],
             "compatibility": "0.1.9",
             "presence": node.notifies_workers,
             "placement": self.config.placement.as_ref().map(Placement::kind),
@@ -225,7 +208,7 @@ impl WorkerAgent {
         let has_moved = state.is_some();
         if let Some(state) = state {
             self.import_state(state);
-            if self.link.hello.lease && self.link.gateway.config.placement.is_some() {
+            if self.link.gateway.config.placement.is_some() {
                 // The worker may still have the longest lease, from its previous node.
                 self.listing.keys.renew(Duration::MAX, Instant::now());
             }
@@ -240,9 +223,7 @@ impl WorkerAgent {
         let names = hello.namespaces.clone();
         if !has_moved {
             let mut welcome = gateway.welcome(channel.agent);
-            if let Some(settled) = settled {
-                welcome["settled"] = settled.into();
-            }
+            welcome["settled"] = settled.into();
             outgoing.queue_frame("welcome", format_args!("{welcome}"));
         }
         let mut remote = gateway.remote_workers.locked();
@@ -289,10 +270,6 @@ impl WorkerAgent {
                 _ = inputs.ticks.tick() => {
                     self.handle_tick();
                     self.check_link()?;
-                    // The feature level may have risen.
-                    if self.link.phase.stays() {
-                        self.link.register_calls();
-                    }
                     self.link.settle_calls();
                     self.listing.renew_lease(&mut self.link);
                     report_fence(&mut self.link);

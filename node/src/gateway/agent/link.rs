@@ -64,7 +64,7 @@ impl Link {
             gateway,
             cluster,
             id,
-            process: hello.calls.as_ref().map_or(id, |calls| hash_of(&calls.process)),
+            process: hash_of(&hello.calls.process),
             hello,
             worker: WorkerId::NONE,
             phase: LinkPhase::default(),

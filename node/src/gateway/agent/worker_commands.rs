@@ -104,9 +104,8 @@ impl WorkerAgent {
             return;
         }
         let Self { link, channels, requests, listing, actions, server_events, load, .. } = self;
-        let is_repeated = |call| link.hello.calls.as_ref().is_some_and(|it| call <= it.sent);
         match frame.command {
-            Some(command) if frame.call != 0 && is_repeated(frame.call) => {
+            Some(command) if (1..=link.hello.calls.sent).contains(&frame.call) => {
                 actions.repeat_call(link, channels, frame.call, command)
             }
             Some(WorkerCommand::Reply(_, WorkerReply::Ack(_, UNWANTED_ACK))) => {}

@@ -47,27 +47,12 @@ pub(crate) struct Hello {
     /// Whether the worker expects the frame `settings` before `welcome`.
     #[serde(default)]
     pub(crate) checks_settings: bool,
-    /// Whether the worker lets its sockets go when its lease ends.
-    #[serde(default)]
-    pub(crate) lease: bool,
-    /// Whether the worker answers the frame `presence`.
-    #[serde(default)]
-    pub(crate) presence: bool,
-    /// Whether the worker reads the frame `sockets_part`.
-    #[serde(default)]
-    pub(crate) sockets_parts: bool,
     /// Whether the worker's clients also get packets from outside the cluster, through the worker.
     #[serde(default)]
     pub(crate) kept_adapter: bool,
     /// Whether the next worker would close the connections of this one, and not take them over.
     #[serde(default)]
     pub(crate) reconnects: bool,
-    /// Whether the worker sends `admit` for a recovered socket.
-    #[serde(default)]
-    pub(crate) admits: bool,
-    /// Whether the worker sends no `leave` or `data` for a socket after it has handled `disconnected`.
-    #[serde(default)]
-    pub(crate) last_changes: bool,
     /// Whether the worker's framework has a session for each socket, and not for each connection.
     #[serde(default)]
     pub(crate) separate_sessions: bool,
@@ -80,10 +65,7 @@ pub(crate) struct Hello {
     /// The language and version of the worker's package.
     #[serde(default)]
     pub(crate) package: Option<String>,
-    /// Whether the worker answers the frame `move`.
-    #[serde(default)]
-    pub(crate) moves: bool,
-    /// From that frame, if this link is to continue another one.
+    /// From the frame `move`, if this link is to continue another one.
     #[serde(default)]
     pub(crate) ticket: Option<String>,
     /// Whether this is the worker's preferred node. `None` if the worker prefers none.
@@ -92,9 +74,7 @@ pub(crate) struct Hello {
     /// `link` of the last `welcome`, if the worker has lost that link.
     #[serde(default)]
     pub(crate) replaces: Option<String>,
-    /// Set if the worker can number its calls.
-    #[serde(default)]
-    pub(crate) calls: Option<CallsHello>,
+    pub(crate) calls: CallsHello,
     /// The time since the worker's process has started, unless it loads no data at its start.
     #[serde(default)]
     pub(crate) age_ms: Option<u64>,
@@ -116,10 +96,8 @@ pub(crate) struct CallsHello {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Abilities {
     pub(crate) checks_requests: bool,
-    pub(crate) takes_presence: bool,
     /// The worker's clients miss packets whenever they are without it.
     pub(crate) kept_adapter: bool,
-    pub(crate) admits: bool,
     pub(crate) separate_sessions: bool,
     pub(crate) reconnects: bool,
 }
@@ -135,9 +113,7 @@ impl Hello {
     pub(crate) fn abilities(&self) -> Abilities {
         Abilities {
             checks_requests: self.allow_request == Some(true),
-            takes_presence: self.presence,
             kept_adapter: self.kept_adapter,
-            admits: self.admits,
             reconnects: self.reconnects,
             separate_sessions: self.separate_sessions,
         }
@@ -230,8 +206,6 @@ pub(crate) enum AgentCommand {
     Survived(u64),
     /// In place of a `data`. `base` is the CRC-32 of the socket's previous `data`.
     PatchData { socket: SocketNumber, base: u32, patch: Box<TextPatch> },
-    /// In place of a `data` that counts for the socket's next worker, but not for a recovery.
-    DataAfterEnd(SocketNumber, ByteString),
 }
 
 /// What waits inside a worker for its node.
@@ -501,9 +475,6 @@ impl CommandParser<'_> {
                 base: self.value()?,
                 patch: self.value()?,
             }),
-            "data_after_end" => {
-                WorkerCommand::OfAgent(AgentCommand::DataAfterEnd(self.socket()?, self.text("{")?))
-            }
             "blame" => WorkerCommand::OfAgent(AgentCommand::Poison),
             "broken" => WorkerCommand::OfAgent(AgentCommand::Broken),
             "survived" => WorkerCommand::OfAgent(AgentCommand::Survived(self.number()?)),

@@ -45,9 +45,9 @@ fn content_to_wire(content: &NoticeContent) -> Content {
             Content::Offer(proto::Offer {
                 incarnation,
                 checks_requests: abilities.checks_requests,
-                takes_presence: abilities.takes_presence,
+                takes_presence: true,
                 kept_adapter: abilities.kept_adapter,
-                admits: abilities.admits,
+                admits: true,
                 reconnects: abilities.reconnects,
                 separate_sessions: abilities.separate_sessions,
                 namespaces: namespaces.clone(),
@@ -78,9 +78,7 @@ fn content_from_wire(content: Content) -> Option<NoticeContent> {
             incarnation: offer.incarnation,
             abilities: Abilities {
                 checks_requests: offer.checks_requests,
-                takes_presence: offer.takes_presence,
                 kept_adapter: offer.kept_adapter,
-                admits: offer.admits,
                 reconnects: offer.reconnects,
                 separate_sessions: offer.separate_sessions,
             },
@@ -249,9 +247,7 @@ mod tests {
                 incarnation: 7,
                 abilities: Abilities {
                     checks_requests: true,
-                    takes_presence: true,
                     kept_adapter: true,
-                    admits: true,
                     reconnects: true,
                     separate_sessions: true,
                 },

@@ -128,7 +128,7 @@ impl ItemWriter<'_> {
             Some(last) => last.to_vec(),
             None => handle.rooms(),
         };
-        let login = if worker.abilities.admits { login_of(socket) } else { String::new() };
+        let login = login_of(socket);
         self.batch.frames.push(
             "connect",
             format_args!(

@@ -75,7 +75,7 @@ fn handshake_question(handshake: &Handshake) -> WorkerQuestion {
 impl RecoveryChecker for Gateway {
     fn prepare(self: Arc<Self>, socket: Socket) -> BoxFuture<'static, Result<(), ConnectError>> {
         Box::pin(async move {
-            if !self.router().workers.unreleased().any(|worker| worker.abilities.admits) {
+            if self.router().workers.unreleased().next().is_none() {
                 return Ok(());
             }
             socket.recipient().hold_packets();
@@ -241,9 +241,7 @@ impl Gateway {
             CheckingWorker::OnlyStandbys if !self.any_worker(|it| it.checks_requests) => {
                 return Ok(extensions);
             }
-            // Without `admits`, a recovery would skip the late check.
-            CheckingWorker::OnlyStandbys => must_pass() && self.any_worker(|it| it.admits),
-            CheckingWorker::Missing => must_pass(),
+            CheckingWorker::OnlyStandbys | CheckingWorker::Missing => must_pass(),
         };
         if is_late {
             extensions.insert(LateCheck::default());
@@ -392,7 +390,7 @@ impl Gateway {
         let router = self.router();
         let mut abilities = router.workers.active().map(|worker| worker.abilities);
         // A worker with a kept adapter must check first, so that it can prevent the claim.
-        Ok(!has_ended && abilities.all(|it| it.admits && !it.kept_adapter))
+        Ok(!has_ended && abilities.all(|it| !it.kept_adapter))
     }
 
     /// The middleware: waits for the verdict of the worker's middleware.

@@ -159,9 +159,6 @@ impl RouterShell {
                 let text = old.and_then(|old| patch.apply(old, usize::MAX));
                 self.set_data(number, text.map(Arc::from));
             }
-            Action::SetDataAfterEnd(number, text) => {
-                self.sockets.get(&number)?.socket.set_data_text(Arc::from(&*text))
-            }
             Action::ForgetSocket(number) => {
                 let address = self.sockets.remove(&number)?.socket.public_address();
                 self.ended_addresses.insert(number, address?);
@@ -284,7 +281,7 @@ impl RouterShell {
         let Some(slot) = self.workers.get(id).map(|it| it.queue.slot) else { return batch };
         while let Some(next) = self.router.next_item(id, &mut batch) {
             let (connection, item) = &next;
-            self.run(|router, facts| router.prepare(id, item, facts));
+            self.run(|router, _| router.prepare(id, item));
             let before = batch.frames.count;
             let Self { router, sockets, .. } = self;
             ItemWriter { batch: &mut batch, id, slot, router, sockets }.write(*connection, item);

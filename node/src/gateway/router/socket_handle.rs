@@ -131,8 +131,7 @@ impl SocketHandle {
                 drop(self.middleware.take().map(|middleware| middleware.send(verdict)));
             }
             SocketStep::CancelAdmission => self.middleware = None,
-            SocketStep::SkipCheck if socket.adapter().requires_check() => self.fail_check(None),
-            SocketStep::Admit | SocketStep::SkipCheck => recipient.admit(),
+            SocketStep::Admit => recipient.admit(),
             SocketStep::FailCheck(refusal) => self.fail_check(refusal.as_deref()),
             SocketStep::Refuse(error) => {
                 let sid = &socket.handshake().sid;

@@ -71,7 +71,7 @@ impl Recorder {
                 self.add_present_sockets(&watch);
             }
             let entries = watch.recording.locked_despite_panics().take_entries();
-            Ok(NodeLines { all: watch.filter.all, ..lines.add_and_read(entries, &request) })
+            Ok(lines.add_and_read(entries, &request))
         });
         polled.await.map_err(|error| error.to_string())?
     }

@@ -65,9 +65,6 @@ pub(crate) struct NodeLines {
     pub(crate) continues: bool,
     /// JSON objects.
     pub(crate) lines: Vec<String>,
-    /// Confirms [`WatchFilter::all`] to a node or a command of 0.1.11, which fails without it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) all: bool,
 }
 
 pub(crate) fn timestamp(time: SystemTime) -> String {
@@ -345,6 +342,6 @@ impl Lines {
         let unread = self.journal.unread(&request.cursors);
         let continues = unread.is_some();
         let lines = unread.or_else(|| self.journal.unread(&[self.start])).unwrap_or_default();
-        NodeLines { cursor: self.journal.end(), continues, lines, all: false }
+        NodeLines { cursor: self.journal.end(), continues, lines }
     }
 }

@@ -42,33 +42,14 @@ pub(super) fn window_limit(old: Option<&[u8]>) -> String {
     Some(window_limit(None)).filter(|commented| commented.ends_with(&line)).unwrap_or(line)
 }
 
-/// The `compatibility` that a file of settings names. The loaded settings cannot tell it from the
-/// default.
-pub(super) fn compatibility(file: &[u8]) -> Option<String> {
-    parse_toml(file).extract_inner::<String>("compatibility").ok().filter(|it| !it.is_empty())
-}
-
 fn parse_toml(file: &[u8]) -> Figment {
     Figment::from(Toml::string(String::from_utf8_lossy(file).trim_start_matches('\u{feff}')))
 }
 
-/// A folder with `compatibility` may go back to 0.1.11, so it keeps the lines that this version needs.
-pub(super) fn settings(
-    backend: Backend,
-    compatibility: Option<&str>,
-    window_limit: &str,
-    choices: SettingsChoices,
-) -> String {
-    let may_roll_back = compatibility.is_some();
-    let recovery = recovery_block(window_limit, may_roll_back);
+pub(super) fn settings(window_limit: &str, choices: SettingsChoices) -> String {
+    let recovery = recovery_block(window_limit);
     let mut text = include_str!("templates/settings.toml").to_owned();
-    if let Some(version) = compatibility {
-        let quoted = serde_json::Value::from(version).to_string();
-        text += &fill(include_str!("templates/compatibility.toml"), &[("VERSION", &quoted)]);
-    }
     let blocks = [
-        // This key must precede all tables.
-        (may_roll_back && backend == Backend::Rust, "drain_handlers = true\n"),
         (choices.has_recovery, &*recovery),
         (choices.has_shared_state, include_str!("templates/shared-state.toml")),
         (choices.has_tokens, include_str!("templates/tokens.toml")),
@@ -77,15 +58,14 @@ pub(super) fn settings(
     text
 }
 
-fn recovery_block(window_limit: &str, may_roll_back: bool) -> String {
-    let rollback = if may_roll_back { "skip_middlewares = false\n" } else { "" };
-    fill(include_str!("templates/recovery.toml"), &[("MAX_BYTES", window_limit)]) + rollback
+fn recovery_block(window_limit: &str) -> String {
+    fill(include_str!("templates/recovery.toml"), &[("MAX_BYTES", window_limit)])
 }
 
 /// The user's text, followed by the block for recovery. Returns `None` if that is no valid TOML, as
 /// after `recovery = false`.
 pub(super) fn with_recovery(old: &[u8]) -> Option<String> {
-    let block = recovery_block(&window_limit(None), compatibility(old).is_some());
+    let block = recovery_block(&window_limit(None));
     let old = str::from_utf8(old).ok()?;
     let line_end = if old.contains("\r\n") { "\r\n" } else { "\n" };
     let text = old.to_owned() + &block.replace('\n', line_end);
@@ -105,7 +85,7 @@ pub(super) fn write_cluster(
     folder.write(".gitignore", include_str!("templates/gitignore"))?;
     folder.write(".gitattributes", include_str!("templates/gitattributes"))?;
     write_secrets(folder, backend, settings)?;
-    let cluster = cluster_settings(backend, machines, folder.record.compatibility.is_some());
+    let cluster = cluster_settings(backend, machines);
     folder.write("cluster.toml", &cluster)?;
     folder.write("flotilla.conf", &node_unit(backend))?;
     if backend.has_workers() {
@@ -119,14 +99,11 @@ pub(super) fn write_cluster(
     folder.write("prometheus.yml", &prometheus)?;
     let name = serde_json::to_value(backend)?;
     let words = |names: &FolderNames| Vec::from_iter(names.iter().map(shell_word)).join(" ");
-    let has_standbys = backend.has_workers() && app_on.is_none() && is_single(settings);
     let values = [
         ("BACKEND", name.as_str().unwrap_or_default()),
         ("DATA", &words(&folders.data)),
         ("SCRATCH", &words(&folders.scratch)),
         ("BIND_PATHS", &folders.bind_paths()),
-        ("HAS_STANDBYS", &has_standbys.to_string()),
-        ("CHECK_PATH", &shell_word(&shell_word(&check_path(settings)))),
         ("DOMAIN", domain),
         ("PREFERS_OWN_NODE", &prefers_own_node(folder).to_string()),
         // If the application cannot start, `deploy` stops before it has changed another machine.
@@ -193,9 +170,8 @@ pub(super) fn secret(folder: &Folder, name: &str) -> Result<Option<String>, Fail
     Ok(value.map(|value| value.trim().trim_matches(['"', '\'']).to_owned()))
 }
 
-fn cluster_settings(backend: Backend, machines: &Machines, may_roll_back: bool) -> String {
+fn cluster_settings(backend: Backend, machines: &Machines) -> String {
     let Machines { nodes, app_on, .. } = machines;
-    let rollback = may_roll_back.then_some(include_str!("templates/rollback.toml"));
     let apps = match backend {
         Backend::Node | Backend::Python => "\"gateway\"",
         Backend::Http => "\"push\"",
@@ -203,7 +179,6 @@ fn cluster_settings(backend: Backend, machines: &Machines, may_roll_back: bool) 
     };
     let values = [
         ("APPS", apps),
-        ("ROLLBACK", rollback.unwrap_or_default()),
         ("SEEDS", &nodes.list_at(5001, ", ", |it| format!("\"{it}\""))),
         ("VOTERS", &nodes.voters().to_string()),
         ("ADDRESSES", &nodes.list(", ", |it| format!("\"{it}\""))),

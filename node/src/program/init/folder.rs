@@ -20,9 +20,6 @@ const RECORD: &str = "init.json";
 #[serde(default)]
 pub(super) struct Record {
     pub(super) backend: Backend,
-    /// The line of `settings.toml`, in case that file is lost. A rollback to 0.1.11 needs it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) compatibility: Option<String>,
     pub(super) machines: Option<Machines>,
     /// The SHA-256 of the text that `init` has made last for each file.
     pub(super) files: BTreeMap<String, String>,

@@ -152,7 +152,6 @@ fn write_and_record_settings(
 ) -> Result<FullConfig, Failure> {
     let settings = write_settings(folder, flags, backend)?;
     folder.record.backend = backend;
-    folder.record.compatibility = folder.read(SETTINGS)?.as_deref().and_then(files::compatibility);
     Ok(settings)
 }
 
@@ -232,12 +231,8 @@ fn write_settings(
     };
     if old.is_none() || wanted != found {
         let old_text = folder.read(SETTINGS)?;
-        let compatibility = match &old_text {
-            Some(text) => files::compatibility(text),
-            None => folder.record.compatibility.clone(),
-        };
         let window_limit = files::window_limit(old_text.as_deref().filter(|_| found.has_recovery));
-        let text = files::settings(backend, compatibility.as_deref(), &window_limit, wanted);
+        let text = files::settings(&window_limit, wanted);
         if wanted.has_recovery != found.has_recovery {
             // The flag must get its proposal, even if the user has discarded the same one before.
             folder.forget_proposal(SETTINGS, &text);

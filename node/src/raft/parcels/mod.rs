@@ -37,9 +37,7 @@ use super::base::planted::ParcelBug;
 use super::network::client_pool::ClientPool;
 use super::network::transfers::MAX_EXTENSION;
 use super::network::wire::encode_change;
-use crate::state::{
-    Change, FeatureLevel, Keepers, NodeId, NodeIds, NodeStatus, Owner, Proposal, State,
-};
+use crate::state::{Change, Keepers, NodeId, NodeIds, NodeStatus, Owner, Proposal, State};
 use crate::util::lock::Lock as _;
 use crate::util::metrics;
 use crate::util::net::Progress;
@@ -189,7 +187,7 @@ impl Parcels {
 
     fn plan(&self, proposal: &Proposal) -> Option<Packing> {
         let nodes = self.outputs.count_live_nodes();
-        if nodes < MIN_NODES || self.view.agreed_level().get() < FeatureLevel::THIRD {
+        if nodes < MIN_NODES {
             return None;
         }
         let parcel_bytes = self.parcel_bytes;

@@ -35,30 +35,32 @@ pub(in crate::raft) fn check_log_mark(
     }
 }
 
-/// Moves the mark while the log grows, and a last time when the node stops. A log that syncs has
-/// `wants_zeros`. Once that is true, makes the mark durable and lets the log write zeros ahead.
+/// Moves the mark while the log grows, and a last time when the node stops. If the log `syncs`,
+/// makes the first mark durable, and then lets the log write zeros ahead.
 pub(in crate::raft) async fn keep_log_mark(
     directory: PathBuf,
     node: NodeId,
     log: SyncWaiter,
-    mut wants_zeros: Option<impl Fn() -> bool>,
+    syncs: bool,
     stop: CancellationToken,
 ) {
     let file = Mark::of_log_end(&directory, node);
     let mut marked = None;
+    let mut wants_zeros = syncs;
     let mut is_running = true;
     while is_running {
-        is_running = stop.run_until_cancelled(pause(wants_zeros.as_ref())).await.is_some();
+        let pause = if wants_zeros { INTERVAL / 20 } else { INTERVAL };
+        is_running = stop.run_until_cancelled(sleep_about(pause)).await.is_some();
         let Some(index) = log.last_committed().filter(|index| Some(*index) > marked) else {
             continue;
         };
         let mark = async {
             log.wait_synced().await?;
             file.write(index).await?;
-            if is_running && wants_zeros.as_ref().is_some_and(|wants| wants()) {
+            if is_running && wants_zeros {
                 file.sync().await?;
                 log.allow_zeros()?;
-                wants_zeros = None;
+                wants_zeros = false;
             }
             Ok(())
         };
@@ -74,17 +76,6 @@ pub(in crate::raft) async fn keep_log_mark(
             Ok(()) => marked = Some(index),
             // A disk that fails ends consensus, which reports the error.
             failed => debug!(?failed, "could not note the end of the log"),
-        }
-    }
-}
-
-/// Waits for [`INTERVAL`], or until `ends_early` is true.
-async fn pause(ends_early: Option<&impl Fn() -> bool>) {
-    let steps = if ends_early.is_some() { 20 } else { 1 };
-    for _ in 0..steps {
-        sleep_about(INTERVAL / steps).await;
-        if ends_early.is_some_and(|ends| ends()) {
-            return;
         }
     }
 }

@@ -58,7 +58,7 @@ async fn no_node_is_ready_until_the_live_members_agree_to_the_floor() {
         let stats = node.raft.stats();
         (stats.feature_level, stats.known_feature_level)
     };
-    let expected = "the cluster has feature level 1, below 10; upgrade these members: n2";
+    let expected = "the cluster has feature level 1, below 11; upgrade these members: n2";
     eventually("the old member is named", || {
         nodes[..2].iter().all(|node| node.raft.obstacle().as_deref() == Some(expected))
     })

@@ -86,7 +86,7 @@ impl Machines {
                 lease: Duration::from_secs(10),
                 seeds: self.seeds[..self.expect].iter().map(ToString::to_string).collect(),
                 bootstrap_expect: self.expect,
-                stall_grace: Duration::ZERO,
+                stall_grace: Duration::from_millis(100),
                 isolation_timeout: None,
                 ..ClusterConfig::default()
             },

@@ -328,11 +328,10 @@ impl Operator {
         let raft = self.adapter.cluster().raft();
         // Without the stall grace, a call during the grace would not have selected such a socket.
         let has_died = |socket: &RemoteSocket| {
-            !raft.stall_grace().is_zero()
-                && raft.read_state(|state| {
-                    state.alive(socket.node).is_none()
-                        && state.socket(socket.id).is_none_or(|it| it.owner().node == socket.node)
-                })
+            raft.read_state(|state| {
+                state.alive(socket.node).is_none()
+                    && state.socket(socket.id).is_none_or(|it| it.owner().node == socket.node)
+            })
         };
         let mut sockets = Vec::with_capacity(selected.len());
         for (details, socket) in shares.into_iter().flatten().zip(selected) {

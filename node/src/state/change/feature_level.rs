@@ -83,7 +83,7 @@ impl FeatureLevel {
 
     /// No node serves below this level, so only the replay of stored logs knows the lower ones.
     /// Each new cluster starts at level 1 too, and rises before its first node is ready.
-    pub(crate) const FLOOR: Self = Self::TENTH;
+    pub(crate) const FLOOR: Self = Self::ELEVENTH;
 
     /// The highest level that this version supports.
     pub const LATEST: Self = Self::ELEVENTH;

@@ -8,8 +8,8 @@
 //!    node is the owner, or if another node has relayed it already.
 //! 2. This node opens a tunnel to the owner (`peers/tunnels.rs`): one gRPC call for each
 //!    request, on an HTTP/2 connection beside the link between the nodes. If the owner does not
-//!    answer within a second, or within `cluster.relay_timeout`, this node answers as for an
-//!    unknown sid. If this node is cut off itself, it answers 503 instead.
+//!    answer before it is declared dead, this node answers as for an unknown sid. If this node is
+//!    cut off itself, it answers 503 instead.
 //! 3. This node speaks HTTP/1.1 through the tunnel, as a client would.
 //! 4. After the handshake of a WebSocket, `splice.rs` passes bytes on in both directions. Bytes
 //!    that a slow client does not read fill the flow-control window of the gRPC call, then the

@@ -10,7 +10,7 @@ use hyper_util::rt::TokioIo;
 use tonic::transport::{Channel, Endpoint};
 
 use super::byte_stream::BoxedIo;
-use super::dns::{self, Redial};
+use super::dns;
 use super::grpc_server::WINDOW;
 use super::patience::Patience;
 use super::progress::Progress;
@@ -90,11 +90,11 @@ impl Dialer {
 
     #[cfg(test)]
     pub(crate) fn tcp() -> Self {
-        Self::with_redial(None, Redial::Never)
+        Self::with_tls(None)
     }
 
     /// A dialer for TCP, without Nagle's delay. If `tls` is given, the streams are encrypted.
-    pub(crate) fn with_redial(tls: Option<NodeTls>, redial: Redial) -> Self {
+    pub(crate) fn with_tls(tls: Option<NodeTls>) -> Self {
         let own = tls.clone();
         let diagnose =
             move |address| Box::pin(find_mismatch(own.clone(), address)) as BoxFuture<'static, _>;
@@ -105,8 +105,8 @@ impl Dialer {
                     .authority()
                     .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "no address"))?;
                 match tls {
-                    Some(tls) => tls.connect(authority.as_str(), redial).await,
-                    None => Ok(BoxedIo::new(dns::connect_with(authority.as_str(), redial).await?)),
+                    Some(tls) => tls.connect(authority.as_str()).await,
+                    None => Ok(BoxedIo::new(dns::connect(authority.as_str()).await?)),
                 }
             }
         })

@@ -18,14 +18,6 @@ const REDIAL_INTERVAL: Duration = Duration::from_millis(250);
 /// Limits the sockets of one dial. The oldest attempts go on.
 const MAX_ATTEMPTS: usize = 16;
 
-/// Whether a dial opens further sockets while it gets no response. TCP itself repeats its first
-/// segment only once a second, so it notices the end of a cut that much later.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Redial {
-    Never,
-    Often,
-}
-
 /// Returns all addresses that `host:port` has now.
 pub(super) async fn resolve(address: &str) -> io::Result<Vec<String>> {
     let mut addresses: Vec<_> =
@@ -37,16 +29,12 @@ pub(super) async fn resolve(address: &str) -> io::Result<Vec<String>> {
 
 /// Opens a stream to the first address that answers, without Nagle's delay, which would make raft
 /// thirty times slower.
+///
+/// Opens more sockets while it gets no response, because a node must reach the leader within the
+/// stall grace after a cut. TCP itself repeats its first segment only once a second.
 pub(super) async fn connect(address: &str) -> io::Result<TcpStream> {
-    connect_with(address, Redial::Never).await
-}
-
-pub(super) async fn connect_with(address: &str, redial: Redial) -> io::Result<TcpStream> {
     let addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
-    match redial {
-        Redial::Never => connect_to_any(&addresses).await,
-        Redial::Often => first_result(|| connect_to_any(&addresses)).await,
-    }
+    first_result(|| connect_to_any(&addresses)).await
 }
 
 /// Starts a further attempt after each [`REDIAL_INTERVAL`], without giving up the earlier ones.

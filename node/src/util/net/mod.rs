@@ -18,7 +18,6 @@ mod watched_stream;
 
 pub(crate) use byte_stream::{BoxedIo, ByteStream};
 pub(crate) use dialer::Dialer;
-pub(crate) use dns::Redial;
 pub(crate) use grpc_server::{Incoming, serve};
 pub(crate) use grpc_server::{WINDOW, incoming_with_tls};
 pub(crate) use http_client::send_request;

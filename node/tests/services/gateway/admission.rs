@@ -47,6 +47,10 @@ async fn expect_close(mut worker: RawWorker, reason: &str) {
 async fn invalid_message_ends_the_link_and_an_invalid_frame_does_not() {
     let node = start(|config| config.gateway.max_message_bytes = 100).await;
     expect_close(RawWorker::with_hello(&node, json!({"version": 2})).await, "version 1").await;
+    let mut outdated =
+        RawWorker::dial(&node, ("authorization", &format!("Bearer {KEY}"))).await.unwrap();
+    outdated.write(r#"{"version":1}"#).await;
+    expect_close(outdated, "the field calls").await;
     for (message, reason) in [("[0,[".to_owned(), "JSON"), ("0".repeat(101), "max_message_bytes")] {
         let mut worker = RawWorker::open(&node).await;
         worker.send([json!(["dance"])]).await;
@@ -194,42 +198,49 @@ async fn recovery_waits_for_the_verdict_if_middleware_is_not_skipped() {
     worker.take("closed").await;
 
     let mut client = node.open().await;
-    for (verdict, packet_type) in [("refuse", '4'), ("accept", '0')] {
-        client.ask("/", &json!({"pid": accepted["pid"], "offset": seen[1]}).to_string()).await;
-        let connect = worker.take("connect").await;
-        worker.send([json!([verdict, connect[1], {"message": "no"}])]).await;
-        assert!(client.text().await.starts_with(packet_type));
-        worker.take("disconnected").await;
-    }
-    assert_eq!(worker.take_over().await[3], accepted["sid"]);
+    let auth = json!({"pid": accepted["pid"], "offset": seen[1]}).to_string();
+    client.ask("/", &auth).await;
+    let connect = worker.take("connect").await;
+    assert_eq!(connect[11]["check"], "required");
+    worker.send([json!(["refuse", connect[1], {"message": "no"}])]).await;
+    assert!(client.text().await.starts_with('4'));
+    worker.take("disconnected").await;
+    worker.send([]).await;
+
+    client.ask("/", &auth).await;
+    let connect = worker.take("connect").await;
+    assert_eq!(connect[3], accepted["sid"]);
+    worker.send([json!(["admit", connect[1]]), json!(["accept", connect[1]])]).await;
+    assert!(client.text().await.starts_with('0'));
 }
 
 #[tokio::test]
-async fn data_from_the_middleware_of_a_worker_is_added_to_the_recovered_data() {
+async fn worker_gets_the_recovered_data_for_its_check_and_can_add_to_it() {
     let recovery = Some(RecoveryConfig { skip_middlewares: false, ..RecoveryConfig::default() });
     let node =
         start(|config| config.namespaces.entry("/".into()).or_default().recovery = recovery).await;
-    let mut worker = RawWorker::open(&node).await;
-    let mut auth = String::new();
-    for (written, expected) in
-        [(json!({"old": 1}), json!({"old": 1})), (json!({"new": 2}), json!({"old": 1, "new": 2}))]
-    {
-        let mut client = node.open().await;
-        client.ask("/", &auth).await;
-        let socket = &worker.take("connect").await[1];
-        worker.send([json!(["data", socket, written]), json!(["accept", socket])]).await;
-        let accepted: Value = serde_json::from_str(&client.text().await[1..]).unwrap();
-        node.io().emit("seen", ());
-        let seen: Value = serde_json::from_str(&client.text().await[1..]).unwrap();
-        assert_eq!(json!(*node.io().of("/").sockets()[0].data()), expected);
-        if auth.is_empty() {
-            auth = json!({"pid": accepted["pid"], "offset": seen[1]}).to_string();
-            worker.take("connected").await;
-            drop(client);
-            worker.take("disconnected").await;
-            worker.take("closed").await;
-        }
+    let (mut worker, mut client) = (RawWorker::open(&node).await, node.open().await);
+    client.ask("/", "").await;
+    let socket = &worker.take("connect").await[1];
+    worker.send([json!(["data", socket, {"old": 1}]), json!(["accept", socket])]).await;
+    let accepted: Value = serde_json::from_str(&client.text().await[1..]).unwrap();
+    node.io().emit("seen", ());
+    let seen: Value = serde_json::from_str(&client.text().await[1..]).unwrap();
+    drop(client);
+    for kind in ["connected", "disconnected", "closed"] {
+        worker.take(kind).await;
     }
+    worker.send([]).await;
+
+    let mut client = node.open().await;
+    client.ask("/", &json!({"pid": accepted["pid"], "offset": seen[1]}).to_string()).await;
+    let connect = worker.take("connect").await;
+    assert_eq!(connect[9], json!({"old": 1}));
+    let (socket, both) = (&connect[1], json!({"old": 1, "new": 2}));
+    let verdict = [json!(["admit", socket]), json!(["accept", socket])];
+    worker.send([json!(["data", socket, both])].into_iter().chain(verdict)).await;
+    assert!(client.text().await.starts_with('0'));
+    assert_eq!(json!(*node.io().of("/").sockets()[0].data()), both);
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use crate::common::client::Client;
 use crate::common::{TestNode, spawn};
 
 fn hello() -> Value {
-    json!({"version": 1, "name": "mover", "moves": true})
+    json!({"version": 1, "name": "mover", "calls": {"process": "mover", "link": 1, "sent": 0}})
 }
 
 /// Links a worker that can move to the first node, and waits until the second one knows it.

@@ -94,17 +94,10 @@ async fn standby_gets_all_clients_when_the_active_worker_is_lost() {
     standby.take_over().await;
 }
 
-async fn with_lease(node: &TestNode, name: &str) -> RawWorker {
-    let hello = json!({"version": 1, "name": name, "lease": true});
-    let mut worker = RawWorker::with_hello(node, hello).await;
-    assert_eq!(worker.take("welcome").await[1]["placement"], "single");
-    worker
-}
-
 /// Reads leases until the worker is the active one. Returns its epoch.
 async fn become_active(worker: &mut RawWorker) -> u64 {
     loop {
-        let lease = worker.take("lease").await;
+        let lease = worker.next_lease().await;
         assert!(lease[1].as_u64().unwrap() > 1000, "{lease}");
         if lease[2] == true {
             return lease[3].as_u64().unwrap();
@@ -115,10 +108,10 @@ async fn become_active(worker: &mut RawWorker) -> u64 {
 #[tokio::test]
 async fn worker_is_active_before_any_client_comes_and_its_standby_gets_a_higher_epoch() {
     let nodes = start_two(Some(Placement::Single)).await;
-    let mut active = with_lease(&nodes[0], "active").await;
+    let mut active = named(&nodes[0], "active").await;
     let epoch = become_active(&mut active).await;
-    let mut standby = with_lease(&nodes[1], "standby").await;
-    assert_eq!(standby.take("lease").await.as_array().unwrap()[2..], [json!(false), Value::Null]);
+    let mut standby = named(&nodes[1], "standby").await;
+    assert_eq!(standby.next_lease().await.as_array().unwrap()[2..], [json!(false), Value::Null]);
     drop(active);
     assert!(become_active(&mut standby).await > epoch);
 }

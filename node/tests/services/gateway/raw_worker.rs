@@ -1,6 +1,7 @@
 //! A worker that sends and receives single frames.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::{SinkExt, StreamExt};
 use serde_json::{Value, json};
@@ -41,7 +42,13 @@ impl RawWorker {
         }
     }
 
-    pub(super) async fn with_hello(node: &TestNode, hello: Value) -> Self {
+    /// Without `calls` in the hello, the link is the first one of a new process.
+    pub(super) async fn with_hello(node: &TestNode, mut hello: Value) -> Self {
+        static PROCESSES: AtomicU64 = AtomicU64::new(0);
+        if hello["calls"].is_null() {
+            let process = PROCESSES.fetch_add(1, Ordering::Relaxed).to_string();
+            hello["calls"] = json!({"process": process, "link": 1, "sent": 0});
+        }
         let mut worker =
             Self::dial(node, ("authorization", &format!("Bearer {KEY}"))).await.unwrap();
         worker.write(hello.to_string()).await;
@@ -77,8 +84,18 @@ impl RawWorker {
         tokio::time::timeout(PATIENCE, next).await.expect("the node should send something")
     }
 
-    /// Takes the next frame other than `workers`.
+    /// Takes the next frame other than `workers`, `settled` and `lease`, which can come at any time.
     pub(super) async fn next_frame(&mut self) -> Value {
+        self.next_frame_except(&["workers", "settled", "lease"]).await
+    }
+
+    pub(super) async fn next_lease(&mut self) -> Value {
+        let frame = self.next_frame_except(&["workers", "settled"]).await;
+        assert_eq!(frame[0], "lease", "{frame}");
+        frame
+    }
+
+    async fn next_frame_except(&mut self, skipped: &[&str]) -> Value {
         loop {
             let Some(frame) = self.frames.pop_front() else {
                 self.read_frames().await;
@@ -86,12 +103,13 @@ impl RawWorker {
             };
             self.taken += 1;
             // The node sends a suspect only after a `done`.
-            if self.taken == 1 && (frame[0] == "welcome" || frame[0] == "workers") {
+            let is_skipped = skipped.iter().any(|kind| frame[0] == *kind);
+            if self.taken == 1 && (frame[0] == "welcome" || is_skipped) {
                 self.taken = 0;
                 // This fails if the node has closed the link.
                 let _ = self.stream.send(r#"[0,["done",1]]"#.into()).await;
             }
-            if frame[0] != "workers" {
+            if !is_skipped {
                 return frame;
             }
         }
@@ -102,7 +120,7 @@ impl RawWorker {
         self.frames.extend(message.into_iter().skip(1));
     }
 
-    /// Takes the next frame other than `workers`. It must be of this kind.
+    /// Like `next_frame`, but the frame must be of this kind.
     pub(super) async fn take(&mut self, kind: &str) -> Value {
         let frame = self.next_frame().await;
         assert_eq!(frame[0], kind, "{frame}");

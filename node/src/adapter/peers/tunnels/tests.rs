@@ -34,7 +34,7 @@ impl Node {
         let (peers, _inbound) =
             Peers::new(config, node, Dialer::tcp(), tasks.clone(), shutdown.clone());
         peers.register(CLUSTER, incarnation);
-        let tunnels = Tunnels::new(peers.clone(), None);
+        let tunnels = Tunnels::new(peers.clone(), Duration::from_secs(1));
         let routes = Routes::new(tunnels.service());
         let stop = shutdown.clone().cancelled_owned();
         let served = net::serve(net::incoming_with_tls(listener, None), routes, stop);

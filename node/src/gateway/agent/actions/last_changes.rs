@@ -14,14 +14,8 @@ use crate::state::SocketId;
 
 /// An ended socket whose worker still handles earlier events, and whose client has not returned.
 pub(crate) fn changeable(link: &Link, number: SocketNumber) -> Option<&EndedSocket<UsedNamespace>> {
-    // Another worker might leave all rooms in its `disconnect` handler.
-    let socket = link.sockets.ended(number, &link.outgoing).filter(|_| link.hello.last_changes)?;
+    let socket = link.sockets.ended(number, &link.outgoing)?;
     has_claim(link, &socket.namespace, socket.id, socket.claim).then_some(socket)
-}
-
-/// Whether the socket has ended and ignores joins, so that its recovery must ignore new data too.
-pub(crate) fn ignores_data(link: &Link, number: SocketNumber) -> bool {
-    !link.hello.last_changes && link.sockets.ended(number, &link.outgoing).is_some()
 }
 
 /// Whether this node has detached a socket of its own, which its router has not reported yet.

@@ -8,7 +8,7 @@ use crate::gateway::agent::stream::worker_stream::StreamEnd;
 use crate::gateway::placement::hash_of;
 #[cfg(feature = "planted-bugs")]
 use crate::gateway::planted::GatewayBug;
-use crate::state::{Caller, CallerLink, CallerUp, Calls, Change, FeatureLevel};
+use crate::state::{Caller, CallerLink, CallerUp, Calls, Change};
 
 /// The worker gets `settled` with each tick, and after calls of this size. One frame for each commit
 /// would double the messages of the link.
@@ -48,13 +48,10 @@ impl NumberedCalls {
 }
 
 impl Link {
-    /// Proposes the link, if it needs that. Returns false if the queue has refused it.
+    /// Proposes the link. Returns false if the queue has refused it.
     pub(crate) fn register_calls(&mut self) -> bool {
         let raft = self.cluster.raft();
-        let Some(hello) = &self.hello.calls else { return true };
-        if self.calls.link.is_some() || raft.feature_level() < FeatureLevel::ELEVENTH {
-            return true;
-        }
+        let hello = &self.hello.calls;
         let link = CallerLink { process: self.process, number: hello.link };
         let holder = self.gateway.config.placement.is_some().then(|| self.holder_name());
         let up = CallerUp { link, agent: self.id, sent: hello.sent, holder };
@@ -72,19 +69,20 @@ impl Link {
     }
 
     /// Returns `settled` of the `welcome`. The link must be listed.
-    pub(crate) fn resume_calls(&mut self) -> Result<Option<u64>, StreamEnd> {
+    pub(crate) fn resume_calls(&mut self) -> Result<u64, StreamEnd> {
         if self.is_replaced() {
             return Err(StreamEnd::Replaced);
         }
         let row = self.caller();
         self.calls.outdated = row.map_or(0, |row| row.outdated);
-        // After a move, the worker may not have begun to number.
-        self.calls.told = row.filter(|_| self.hello.ticket.is_none()).map(|row| row.applied);
+        let applied = row.map_or(0, |row| row.applied);
+        // The `welcome` of a move has no `settled`, so the next tick sends it.
+        self.calls.told = self.hello.ticket.is_none().then_some(applied);
         #[cfg(feature = "planted-bugs")]
         if GatewayBug::CallsRepeatTwice.is_planted() {
-            return Ok(self.calls.told.and(Some(0)));
+            return Ok(0);
         }
-        Ok(self.calls.told)
+        Ok(applied)
     }
 
     fn caller(&self) -> Option<Caller> {
@@ -106,10 +104,7 @@ impl Link {
     /// calls that have failed, and repeats them if the others have declared this node dead.
     pub(crate) fn settle_calls(&mut self) {
         // The lease is read first, because a new one may belong to the next incarnation.
-        if self.calls.link.is_none()
-            || self.cluster.raft().proposals().is_fenced()
-            || self.has_node_ended()
-        {
+        if self.cluster.raft().proposals().is_fenced() || self.has_node_ended() {
             return;
         }
         let settled = match self.caller() {

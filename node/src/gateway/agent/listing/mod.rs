@@ -17,7 +17,7 @@ use super::stream::worker_stream::StreamEnd;
 use crate::gateway::placement::{Placement, SINGLE_KEY};
 use crate::gateway::protocol::Frames;
 use crate::raft::Receipt;
-use crate::state::{Change, FeatureLevel, Outcome, WorkerStep, bucket_of};
+use crate::state::{Change, Outcome, WorkerStep, bucket_of};
 
 /// How long a new worker waits for the cluster. Then it tries another node.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,31 +25,23 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct WorkerListing {
     pub(super) keys: KeyLease,
-    /// Whether the state has the age of the worker's data.
-    has_data: bool,
     takeover: Takeover,
 }
 
 impl WorkerListing {
-    /// Lists the worker, unless it is listed. Lists it again when the feature level has risen.
+    /// Lists the worker, unless it is listed.
     pub(super) async fn list(&mut self, link: &Link) -> Result<(), StreamEnd> {
-        let lacks_data = self.keys.listing() == Listing::Listed
-            && !self.has_data
-            && link.has_loaded_data()
-            && link.phase.stays();
-        if self.keys.listing() != Listing::Unlisted && !lacks_data {
+        if self.keys.listing() != Listing::Unlisted {
             return Ok(());
         }
         let name = link.holder_name();
         let application = link.hello.application.as_str().into();
-        let has_programs = link.cluster.raft().feature_level() >= FeatureLevel::ELEVENTH;
-        let program = if has_programs { link.hello.program.as_str() } else { "" }.into();
+        let program = link.hello.program.as_str().into();
         let data = link.loaded_data().map(Box::new);
-        self.has_data = data.is_some();
         let receipt = propose_step(link, WorkerStep::Up { name, application, program, data });
         self.keys.handle_listed();
         // With this choice, the first lease has the worker's role. After a failure, a tick repeats it.
-        let chooses = link.hello.lease && link.gateway.config.placement == Some(Placement::Single);
+        let chooses = link.gateway.config.placement == Some(Placement::Single);
         let choice = chooses.then(|| link.cluster.raft().proposals().enqueue(choose_active()));
         let listed = futures_util::future::join(receipt, OptionFuture::from(choice));
         match tokio::time::timeout(LISTING_TIMEOUT, listed).await.map(|(outcome, _)| outcome) {
@@ -97,7 +89,7 @@ impl WorkerListing {
         let Some(placement) = &link.gateway.config.placement else { return };
         let is_single = *placement == Placement::Single;
         let node_lease = link.cluster.raft().lease_left();
-        if !link.hello.lease || node_lease.is_zero() || link.outage.has_node_ended() {
+        if node_lease.is_zero() || link.outage.has_node_ended() {
             return;
         }
         let (is_active, epoch) = is_single.then(|| self.role(link)).unzip();

@@ -8,7 +8,7 @@ use crate::gateway::agent::link::Link;
 use crate::gateway::agent::stream::worker_stream::StreamEnd;
 use crate::gateway::agent::warnings::{Refused, code};
 use crate::gateway::{Gateway, Placement};
-use crate::state::{FeatureLevel, LoadedData};
+use crate::state::LoadedData;
 
 /// How long standbys wait for the exit of the last active worker. Its shutdown code may still save.
 const EXIT_WAIT: Duration = Duration::from_secs(5);
@@ -30,15 +30,10 @@ impl Gateway {
 }
 
 impl Link {
-    /// Whether the state must know the age of this worker's data.
-    pub(crate) fn has_loaded_data(&self) -> bool {
-        self.hello.age_ms.is_some()
-            && self.gateway.takeover() == Some("restart")
-            && self.cluster.raft().feature_level() >= FeatureLevel::ELEVENTH
-    }
-
+    /// `None` if the state need not know the age of this worker's data.
     pub(crate) fn loaded_data(&self) -> Option<LoadedData> {
-        let age = Duration::from_millis(self.hello.age_ms.filter(|_| self.has_loaded_data())?);
+        let age_ms = self.hello.age_ms.filter(|_| self.gateway.takeover() == Some("restart"));
+        let age = Duration::from_millis(age_ms?);
         let ended = self.cluster.raft().ended_tenure();
         let ended = ended.filter(|(_, at)| self.hello.sent_at.duration_since(*at) > age);
         Some(LoadedData { process: self.process, after_tenure: ended.map_or(0, |it| it.0) })

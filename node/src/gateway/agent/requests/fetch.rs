@@ -19,8 +19,8 @@ pub(crate) struct Fetch {
     pub(crate) request: u64,
     pub(crate) operator: Operator,
     pub(crate) adapter: Arc<Adapter>,
-    /// Takes the frames `sockets_part`. `None` if the worker needs all rows in one frame.
-    pub(crate) parts: Option<mpsc::Sender<TaskResponse>>,
+    /// Takes the frames `sockets_part`.
+    pub(crate) parts: mpsc::Sender<TaskResponse>,
     pub(crate) large_fetch: Arc<Mutex<()>>,
     /// When the application stops waiting.
     pub(crate) deadline: Option<Instant>,
@@ -51,7 +51,7 @@ impl Fetch {
         let (mut rows, mut is_complete) = (String::new(), true);
         while rest.len() > 0 {
             // The worker will discard the rows, and ask again.
-            if !is_complete && self.parts.is_some() {
+            if !is_complete {
                 return None;
             }
             let part = reader.next_part(rest.as_slice(), |socket| (socket.id, socket.node)).await;
@@ -67,9 +67,9 @@ impl Fetch {
                     Details::Disconnected => {}
                     Details::Unknown => is_complete &= self.may_leave_out(&socket, &state),
                 }
-                if let Some(parts) = self.parts.as_ref().filter(|_| rows.len() >= PART_BYTES) {
+                if rows.len() >= PART_BYTES {
                     let frame = Frames::one("sockets_part", format_args!("{request},[{rows}]"));
-                    parts.send((frame, None)).await.ok()?;
+                    self.parts.send((frame, None)).await.ok()?;
                     rows.clear();
                 }
             }
@@ -77,13 +77,13 @@ impl Fetch {
         Some(Frames::one("sockets", format_args!("{request},[{rows}],{is_complete}")))
     }
 
-    /// With a stall grace, no time is left for the worker to ask again after the death of a node.
+    /// After the stall grace, no time is left for the worker to ask again after the death of a node.
     fn may_leave_out(&self, socket: &Selected, state: &State) -> bool {
         let cluster = self.adapter.cluster();
         let has_moved = state.socket(socket.id).is_some_and(|it| it.owner().node != socket.node);
         let is_gone = state.alive(socket.node).is_none()
             || self.deadline.is_some_and(|it| cluster.must_skip(socket.node, it));
-        is_gone && !has_moved && !cluster.raft().stall_grace().is_zero()
+        is_gone && !has_moved
     }
 }
 

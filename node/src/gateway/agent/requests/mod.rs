@@ -115,7 +115,7 @@ impl Requests {
             request,
             operator,
             adapter: namespace.adapter.clone(),
-            parts: link.hello.sockets_parts.then(|| self.responses.clone()),
+            parts: self.responses.clone(),
             large_fetch: self.large_fetch.clone(),
             deadline,
         };

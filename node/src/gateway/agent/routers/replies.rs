@@ -3,12 +3,10 @@
 use std::mem::replace;
 use std::time::Duration;
 
-use bytestring::ByteString;
 use tokio::time::Instant;
 
 use super::channels::{Channels, flush};
 use crate::adapter::EmitFlags;
-use crate::gateway::agent::actions::last_changes::ignores_data;
 use crate::gateway::agent::cores::action_order::Mark;
 use crate::gateway::agent::link::Link;
 use crate::gateway::agent::listing::worker_load::count_dropped;
@@ -34,17 +32,10 @@ impl Channels {
         let Some(WorkerCommand::Reply(_, reply)) = &frame.command else { return };
         let socket = SocketNumber(number);
         match reply {
-            WorkerReply::DataUnsaved if ignores_data(link, socket) => return,
             WorkerReply::Data(text) if text.len() > link.gateway.config.max_data_bytes => {
                 let problem = "socket.data exceeds gateway.max_data_bytes, and is not kept";
                 link.warn(Refused::Frame, code::DATA_TOO_LARGE, problem);
-                if !ignores_data(link, socket) {
-                    self.pass_unsaved(link, socket);
-                }
-                return;
-            }
-            WorkerReply::Data(text) if ignores_data(link, socket) => {
-                return self.pass_data_after_end(link, socket, text.clone());
+                return self.pass_unsaved(link, socket);
             }
             WorkerReply::DataUnsaved => return self.pass_unsaved(link, socket),
             WorkerReply::Data(text) if socket.slot() == self.routers.own_slot() => {
@@ -68,16 +59,6 @@ impl Channels {
             _ => {}
         }
         self.pass_on(link, number, frame)
-    }
-
-    /// If this worker stops, the next one handles the socket's remaining events with this data.
-    fn pass_data_after_end(&mut self, link: &mut Link, socket: SocketNumber, text: ByteString) {
-        if socket.slot() == self.routers.own_slot() {
-            let data = WorkerCommand::OfAgent(AgentCommand::DataAfterEnd(socket, text));
-            return reply_behind_actions(link, data);
-        }
-        let frame = format!(r#"["data_after_end",{socket},{text}]"#);
-        self.pass_on(link, socket.0, AgentCommand::DataAfterEnd(socket, text).frame(frame));
     }
 
     /// Tells the router that its `socket.data` is outdated, so that no socket lives on with it.

@@ -42,7 +42,9 @@ pub(crate) enum StreamEnd {
     InvalidFrame,
     #[error("the worker has sent nothing for gateway.worker_timeout")]
     Silent,
-    #[error("the first message must be a hello with version 1, which this node speaks")]
+    #[error(
+        "the first message must be a hello with version 1 and the field calls; see workers/PROTOCOL.md"
+    )]
     Hello,
     #[error("a message must be a JSON array [k, frame, ...], followed by k binary messages")]
     Malformed,

@@ -43,8 +43,6 @@ pub(crate) enum Action {
     SetData(SocketNumber, Option<ByteString>),
     /// Like `SetData`, with the fields of `AgentCommand::PatchData`.
     PatchData(SocketNumber, u32, Box<TextPatch>),
-    /// Like `SetData`, but only the socket's next worker gets the text.
-    SetDataAfterEnd(SocketNumber, ByteString),
     ForgetSocket(SocketNumber),
     ForgetConnection(ConnectionNumber),
     ForgetWorker(WorkerId),
@@ -74,8 +72,6 @@ pub(crate) enum SocketStep {
     Admit,
     /// Ends a held socket. A refusal is final. With `None`, the client tries again.
     FailCheck(Option<Box<ConnectError>>),
-    /// Admits a held socket without a check, unless its namespace requires one.
-    SkipCheck,
     /// Disconnects a connected socket that its next worker has refused.
     Refuse(Box<ConnectError>),
     /// Carries out a worker's action that cannot go through the cluster.

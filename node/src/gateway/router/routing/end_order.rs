@@ -79,19 +79,15 @@ pub(crate) struct EndSteps {
 }
 
 impl EndOrder {
-    pub(crate) fn new(lease: Duration) -> Self {
+    pub(crate) fn new(lease: Duration, stall_grace: Duration) -> Self {
         let limit = LONGEST_WAIT.min(lease + LEASE_MARGIN);
         Self {
             limit,
-            stall_grace: Duration::ZERO,
+            stall_grace,
             peers: BTreeMap::new(),
             recoveries: BTreeMap::new(),
             awaits_worker_of_dead_node: false,
         }
-    }
-
-    pub(crate) fn with_stall_grace(self, stall_grace: Duration) -> Self {
-        Self { stall_grace, ..self }
     }
 
     /// `live` has the other live nodes, and whether this node hears each of them.
@@ -130,8 +126,7 @@ impl EndOrder {
                     || may_have_crashed(owner.node)
                     || now >= peer.silent_since + self.stall_grace + GRACE_MARGIN)
         };
-        let may_wait = self.stall_grace.is_zero() || self.peers.iter().any(is_due);
-        if may_wait { self.begin_wait(now) } else { None }
+        if self.peers.iter().any(is_due) { self.begin_wait(now) } else { None }
     }
 
     fn begin_wait(&mut self, now: Instant) -> Option<Instant> {
@@ -316,7 +311,7 @@ mod tests {
     const NUMBER: SocketNumber = SocketNumber(1024);
 
     fn with_peer(is_heard: bool) -> (EndOrder, Instant) {
-        let mut order = EndOrder::new(3 * SECOND);
+        let mut order = EndOrder::new(3 * SECOND, 2 * SECOND);
         let now = Instant::now();
         order.observe(&[(PEER, is_heard)], now);
         (order, now)
@@ -330,8 +325,7 @@ mod tests {
             (1, true, true, true),
             (1, false, false, true),
         ] {
-            let (order, start) = with_peer(true);
-            let mut order = order.with_stall_grace(2 * SECOND);
+            let (mut order, start) = with_peer(true);
             let silent_since = start + 9 * SECOND;
             order.observe(&[(PEER, false)], silent_since);
             // The wait of a recovery must not hold up new sockets.
@@ -417,7 +411,7 @@ mod tests {
             order.observe(&[(PEER, is_heard)], now);
             assert_eq!(order.begin_wait(now).is_none(), is_heard);
         }
-        assert_eq!(EndOrder::new(20 * SECOND).limit, LONGEST_WAIT);
+        assert_eq!(EndOrder::new(20 * SECOND, SECOND).limit, LONGEST_WAIT);
     }
 
     #[test]

@@ -173,8 +173,8 @@ impl WorkerPool {
 
     pub(super) fn set_namespaces(&mut self, id: WorkerId, mut names: Vec<String>) {
         let Some(worker) = self.get_mut(id) else { return };
-        // A worker may omit its namespaces. With presence, push then refuses restricted keys.
-        if names.is_empty() && worker.abilities.takes_presence {
+        // A worker that omits its namespaces may serve any, so the HTTP API must refuse restricted keys.
+        if names.is_empty() {
             names.push("*".to_owned());
         }
         worker.namespaces = names;
@@ -259,9 +259,8 @@ impl WorkerPool {
     /// With an `agent`, only its worker can be chosen.
     pub(crate) fn choose_for_presence(&mut self, agent: Option<u64>) -> Option<WorkerId> {
         let allowed = self.active().filter(|worker| agent.is_none_or(|only| worker.agent == only));
-        let able = allowed.filter(|worker| worker.abilities.takes_presence).map(|worker| worker.id);
-        let able: Vec<_> = able.collect();
-        self.presence.choose(&able)
+        let allowed: Vec<_> = allowed.map(|worker| worker.id).collect();
+        self.presence.choose(&allowed)
     }
 
     /// Counts a choice of this worker, and returns the worker.

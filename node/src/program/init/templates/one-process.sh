@@ -77,8 +77,8 @@ place_app() {
     fi
     # After a failed move, systemd must not keep starting the application here.
     if is_moving && [[ ! -e $app_unit ]]; then trap 'remove_app; rm -rf "$stage"' EXIT; fi
-    # The scripts of 0.1.11 write the first file. Both keep the unit from starting.
-    rm -f $app_unit.d/other-machine.conf "$app_paused"
+    # Older scripts have left this file on the other machines. It keeps the unit from starting.
+    rm -f $app_unit.d/other-machine.conf
     replace_app app.env flotilla-app.service
     trap 'rm -rf "$stage"' EXIT
 }

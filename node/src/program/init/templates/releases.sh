@@ -11,7 +11,6 @@ good=/opt/flotilla/good
 previous=/opt/flotilla/previous
 app_files=(/etc/flotilla/app.env /etc/systemd/system/flotilla-app.service)
 # While this file exists, a release is installed but not started. `deploy` writes and removes it.
-app_paused=/etc/flotilla/app-paused
 app_folders=()
 # shellcheck source=/dev/null
 [[ ! -e folders.sh ]] || source ./folders.sh
@@ -236,9 +235,8 @@ start_app() {
         prefer_own_node &&
         systemctl daemon-reload &&
         systemctl stop flotilla-app &&
-        ln -sfT "$1" /opt/flotilla/current || return
-    [[ ! -e $app_paused ]] || return 0
-    systemctl enable flotilla-app &&
+        ln -sfT "$1" /opt/flotilla/current &&
+        systemctl enable flotilla-app &&
         systemctl start flotilla-app &&
         { ! $is_complete || wait_for_worker; }
 }
@@ -250,7 +248,7 @@ replace_app() {
     if start_app "$release" "$@"; then
         $is_complete || return 0
         record_good_release
-        [[ -e $app_paused ]] || within 5 listens 3000 ||
+        within 5 listens 3000 ||
             say "warning: the application does not listen at $address on port 3000, so HAProxy sends it no pages" >&2
         return 0
     fi
@@ -300,9 +298,6 @@ roll_back() {
         local program=$release/program node_directory=$release/app flags=(--config=/etc/flotilla/{cluster,settings,machine}.toml)
         run_node /etc/flotilla.env "${flags[@]}" --check-config ||
             fail "the earlier program cannot start with the installed settings. Nothing was replaced"
-        [[ -n $(setting compatibility "$(run_node /etc/flotilla.env settings "${flags[@]}" 2> /dev/null)") ]] ||
-            fail "Flotilla 0.1.11 would behave like 0.1.4 with the installed settings. Nothing was replaced." \
-                'Begin settings.toml with the line compatibility = "0.1.9", and run deploy --keep-app first'
         check_quorum
         restart_node
         wait_for_node

@@ -39,7 +39,7 @@ use crate::raft::proposals::{ProposalQueue, ProposeTask, QueueLimits};
 use crate::raft::storage::fresh_id::identity_for_start;
 use crate::raft::storage::log_mark::keep_log_mark;
 use crate::raft::storage::{MemoryDisk, Storage};
-use crate::state::{FeatureLevel, State};
+use crate::state::State;
 use crate::util::random;
 use start_openraft::{StartedConsensus, start_consensus};
 use start_options::{Options, RaftStartError, Threads};
@@ -219,10 +219,7 @@ fn spawn_tasks(
         (&shared.storage, &shared.sync_waiter)
     {
         let syncs = *durability == Durability::Fsync;
-        let level = shared.view.agreed_level().clone();
-        // Releases below this level refuse half a record that zeros follow.
-        let wants_zeros = syncs.then_some(move || level.get() >= FeatureLevel::FIFTH);
-        tasks.spawn(keep_log_mark(path.clone(), shared.me, log.clone(), wants_zeros, stop.clone()));
+        tasks.spawn(keep_log_mark(path.clone(), shared.me, log.clone(), syncs, stop.clone()));
     }
     tasks.spawn(propose_task(shared).run(stop.clone()));
     tasks.spawn(run_until(stop.clone(), {

@@ -202,7 +202,7 @@ fn expired_leases(shared: &RaftShared, now: Instant) -> Vec<Owner> {
 /// A node that refuses connections gets no grace, because its process has ended.
 fn stall_graces(shared: &RaftShared) -> BTreeMap<NodeId, StallGrace> {
     let length = shared.stall_grace();
-    if length.is_zero() || !shared.leads() {
+    if !shared.leads() {
         return BTreeMap::new();
     }
     // A new leader counts from the last message of its predecessor, so its election delays no death.

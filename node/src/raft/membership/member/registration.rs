@@ -295,8 +295,6 @@ pub(super) async fn request_lease(
         has_slow_fetch,
         links: Some(proto::LinkReport {
             broken: shared.contacts.broken(),
-            // A leader of 0.1.11 ignores a broken link that is not also listed here.
-            needed: shared.contacts.broken(),
             taken_out_for: shared.health.taken_out_for(),
         }),
     };

@@ -69,13 +69,9 @@ impl NodeTls {
     }
 
     /// Connects to a node.
-    pub(in crate::util::net) async fn connect(
-        &self,
-        address: &str,
-        redial: dns::Redial,
-    ) -> io::Result<BoxedIo> {
+    pub(in crate::util::net) async fn connect(&self, address: &str) -> io::Result<BoxedIo> {
         let dialled = &self.0.dialled;
-        let stream = dns::connect_with(address, redial).await?;
+        let stream = dns::connect(address).await?;
         let error = match self.handshake(stream).await {
             Ok(stream) => {
                 if dialled.clear(address) {
@@ -87,7 +83,7 @@ impl NodeTls {
         };
         let reason = reason(&error);
         if self.0.allow_plain {
-            let stream = dns::connect_with(address, redial).await?;
+            let stream = dns::connect(address).await?;
             if dialled.add(address, true, Instant::now()) {
                 warn!(peer = address, reason, "connection to a node is not encrypted");
             }

@@ -22,7 +22,7 @@ fn node(secrets: &[&str], allow_plain: bool) -> Option<NodeTls> {
 async fn can_talk(from: &Option<NodeTls>, to: &Option<NodeTls>) -> bool {
     let (address, listener) = bind_cluster_port("127.0.0.1:0").await.unwrap();
     let mut incoming = incoming_with_tls(listener, to.clone());
-    let dialer = Dialer::with_redial(from.clone(), crate::util::net::Redial::Never);
+    let dialer = Dialer::with_tls(from.clone());
     let dial = async {
         let mut stream = (dialer.dial)(format!("http://{address}").parse().unwrap()).await?;
         stream.write_all(PREFACE).await?;
@@ -104,10 +104,7 @@ async fn each_mismatch_of_encryption_is_named_with_its_fix() {
         let (address, listener) = bind_cluster_port("127.0.0.1:0").await.unwrap();
         let incoming = incoming_with_tls(listener, to.clone());
         let serving = crate::util::net::serve(incoming, Default::default(), std::future::pending());
-        let (dialer, address) = (
-            Dialer::with_redial(from.clone(), crate::util::net::Redial::Never),
-            address.to_string(),
-        );
+        let (dialer, address) = (Dialer::with_tls(from.clone()), address.to_string());
         let found = tokio::select! {
             found = dialer.encryption_mismatch(&address) => found,
             served = serving => panic!("{served:?}"),

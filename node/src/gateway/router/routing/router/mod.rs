@@ -295,7 +295,7 @@ impl Router {
     }
 
     /// Prepares the socket of an item whose frame is written next.
-    pub(crate) fn prepare(&mut self, id: WorkerId, item: &Item, facts: &dyn Facts) -> Option<()> {
+    pub(crate) fn prepare(&mut self, id: WorkerId, item: &Item) -> Option<()> {
         match *item {
             Item::Rooms(socket) => self.table.socket_mut(socket)?.has_stale_rooms = false,
             Item::Session(socket) => self.table.socket_mut(socket)?.has_stale_session = false,
@@ -310,8 +310,6 @@ impl Router {
                     }
                 } else if abilities.kept_adapter {
                     self.close_for_kept_adapter(socket);
-                } else if facts.is_held(socket) && !abilities.admits {
-                    self.act(socket, SocketStep::SkipCheck);
                 }
             }
             _ => {}

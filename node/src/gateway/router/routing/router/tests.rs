@@ -54,7 +54,7 @@ struct Test {
 impl Test {
     fn new() -> Self {
         let now = Instant::now();
-        let ends = EndOrder::new(Duration::from_secs(3));
+        let ends = EndOrder::new(Duration::from_secs(3), Duration::from_secs(2));
         let router = Router::new(Arc::default(), WorkerChoice::OwnWhileEven, ends, now);
         Self {
             router,
@@ -125,7 +125,7 @@ impl Test {
     fn send(&mut self, worker: WorkerId) -> Vec<String> {
         let mut sent = Vec::new();
         while let Some(next) = self.router.next_item(worker, &mut FrameBatch::default()) {
-            self.router.prepare(worker, &next.1, &self.facts);
+            self.router.prepare(worker, &next.1);
             sent.push(match &next.1 {
                 Item::Connect(_, stage, _) => format!("connect {stage:?}"),
                 Item::Connected(_) => "connected".to_owned(),
@@ -165,9 +165,7 @@ impl Test {
             Action::Socket(_, SocketStep::RefuseEvent(event, _)) => {
                 Some(format!("refuse {}", event.event_name().unwrap()))
             }
-            Action::Socket(_, step @ (SocketStep::Decide(_) | SocketStep::SkipCheck)) => {
-                Some(format!("{step:?}"))
-            }
+            Action::Socket(_, step @ SocketStep::Decide(_)) => Some(format!("{step:?}")),
             _ => None,
         };
         self.router.actions.drain(..).filter_map(name).collect()
@@ -274,17 +272,6 @@ fn recovery_waits_until_the_older_worker_has_handled_the_end() {
     assert!(!test.router.table.serves_older(recovered));
     test.router.release_recovery(new, &test.facts);
     assert_eq!([test.send(older), test.send(other)].concat(), ["connect ServedBefore"]);
-}
-
-#[test]
-fn held_socket_skips_its_check_only_at_a_worker_without_admits() {
-    for admits in [false, true] {
-        let (mut test, worker, _) = Test::serving(Abilities { admits, ..Abilities::default() });
-        let socket = test.socket(2, 2, SocketStart::Connected);
-        test.facts.held.insert(socket);
-        test.send(worker);
-        assert_eq!(test.actions() == ["SkipCheck"], !admits);
-    }
 }
 
 #[test]

@@ -125,11 +125,6 @@ impl Router {
             {
                 self.actions.push(Action::PatchData(socket.without_slot(), base, patch))
             }
-            WorkerCommand::OfAgent(AgentCommand::DataAfterEnd(socket, text))
-                if self.serves(id, socket.without_slot()) =>
-            {
-                self.actions.push(Action::SetDataAfterEnd(socket.without_slot(), text))
-            }
             WorkerCommand::OfAgent(command) => self.handle_loss_report(id, &command, facts),
             // The agent carries out all other commands.
             _ => {}

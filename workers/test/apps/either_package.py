@@ -1,4 +1,4 @@
-"""Shows the behaviour that no value of `compatibility` changes. PACKAGE is "flotilla_worker" or "flotilla_socketio"."""
+"""The same handlers for both packages. PACKAGE is "flotilla_worker" or "flotilla_socketio"."""
 
 import asyncio
 import json
