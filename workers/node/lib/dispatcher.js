@@ -177,7 +177,6 @@ class Dispatcher {
     this.adoptions = new Adoptions(worker);
     const { name, application, program, keepsAdapter, handover } = worker.options;
     this.#isSeamless = handover === "seamless";
-    const allow_request = worker.engine.checksHandshakes;
     const namespaces = (this.#namespaces = namespacesOf(worker.server));
     const abilities = {
       // Only nodes of 0.2.0 read the six constants.
@@ -196,7 +195,8 @@ class Dispatcher {
       name,
       application,
       program,
-      allow_request,
+      allow_request: true,
+      answers_requests: true,
       ...abilities,
       namespaces,
       parser_limits: parserLimits(worker.givenOptions.parser),
@@ -356,7 +356,7 @@ class Dispatcher {
     this.#maxMessageBytes = welcome.max_message_bytes;
     this.hasRecovery = hasRecovery(welcome.settings);
     this.placement = welcome.placement ?? null;
-    this.worker.engine.keptRequests.outlast(welcome.settings["socketio.connect_timeout"]);
+    this.worker.verdicts.connectTimeoutMs = welcome.settings["socketio.connect_timeout"];
     this.link.configure(welcome);
   }
 
@@ -431,8 +431,8 @@ class Dispatcher {
       this.worker.workerCount = Math.max(count, 1);
       this.worker.standby.workersChanged();
     },
-    request: ([, q, details]) => {
-      this.worker.engine.checkHandshake(details, this.localEnd, (verdict) => this.link.send("verdict", q, verdict));
+    request: async ([, q, question]) => {
+      this.link.send("verdict", q, await this.worker.verdicts.answer(question, this.localEnd));
     },
     namespace: (frame) => this.#checkNamespace(frame),
     upgraded: ([, c, transport]) => this.#connections.get(c)?.upgrade(transport),

@@ -1,41 +1,37 @@
-// Stands in for Engine.IO: `io.engine`, `socket.conn` and `socket.request` for connections that nodes hold.
+// `io.engine` and `socket.conn` for connections that nodes hold. The engine is the official one, except for its last step.
 "use strict";
 
-const { createHash, randomBytes } = require("node:crypto");
 const { EventEmitter } = require("node:events");
-const cors = require("cors");
+const { attemptOf, reportException } = require("./attempts");
 const { Backpressure } = require("./backpressure");
+const { guardCors, guardMiddleware } = require("./engine-guards");
 const { HeldFrames } = require("./held-frames");
-const { KeptRequests, beforeCheck, completeQuery, watchRequest, withoutAddedKeys } = require("./kept-requests");
 const { end, unfinishedDisconnect } = require("./life-cycle");
-const { RequestSocket, createRequest } = require("./request");
-const { HandshakeResponse, warnOfFailedEnd } = require("./response");
+const official = require("./official");
+const { RequestSocket } = require("./request");
 const { Transport } = require("./transport");
 const { printOnce, warnOfIgnored, warnOfSilentEvent, warnOnce } = require("./warnings");
 
 /** @import { IncomingMessage, ServerResponse } from "node:http" */
+/** @import { Duplex } from "node:stream" */
+/** @import { Middleware } from "./engine-guards" */
 /** @import { SocketHandle } from "./handle" */
-/** @import { KeptRequest } from "./kept-requests" */
 /** @import { RequestDetails } from "./request" */
 /**
  * @typedef {RequestDetails & { id: string, protocol: number, transport: string, issued: number, remote: boolean, epoch?: number | null, request_id?: string }} ConnectionDetails
- * @typedef {(request: IncomingMessage, response: ServerResponse, next: (error?: unknown) => void) => void} Middleware
  * @typedef {{ type: number, nsp?: string, id?: number, data?: any }} Packet
  */
 
 const PacketType = { CONNECT: 0, DISCONNECT: 1, EVENT: 2, ACK: 3 };
 
 const SECOND_REFUSAL =
-  "allowRequest has refused a new client at its second run, so that client connects again. With placement by key, " +
-  "a check that puts values on the request also runs in the serving worker. If it uses up a ticket, move it into io.use";
+  "The application has admitted a handshake in one worker, and has refused it in the worker that serves it, so that client connects again. " +
+  "If io.engine.use or allowRequest uses up a ticket, move that check into io.use";
 
-/** Beyond this number, the engine forgets the client that has failed first. */
-const MAX_FAILED_CLIENTS = 10_000;
-/** These differ between the handshakes of one client. */
-const ENGINE_PARAMETERS = ["t", "sid", "transport"];
+const { BAD_REQUEST, FORBIDDEN, UNKNOWN_SID } = /** @type {any} */ (official.Engine).errors;
 
 /** @type {Set<string | symbol>} the events of Engine.IO's server that a worker never emits */
-const SILENT_ENGINE_EVENTS = new Set(["connection_error", "drain", "flush", "headers", "initial_headers"]);
+const SILENT_ENGINE_EVENTS = new Set(["drain", "flush"]);
 /** @type {Set<string | symbol>} the same for a connection */
 const SILENT_CONNECTION_EVENTS = new Set(["flush", "heartbeat", "message", "packet", "upgrading"]);
 
@@ -58,62 +54,164 @@ const identityParser = {
   },
 };
 
-/**
- * Recognises a client that tries again with the same credentials.
- * @param {RequestDetails} details
- */
-function clientKey({ url, headers, address }) {
-  const query = new URLSearchParams(url.replace(/^[^?]*/, ""));
-  for (const name of ENGINE_PARAMETERS) query.delete(name);
-  const parts = [address, headers.cookie, headers.authorization, String(query)];
-  return createHash("sha256").update(JSON.stringify(parts)).digest("base64");
+/** Replaces the WebSocket server of the official engine, which adds its headers at the event `headers`. */
+class UpgradeAcceptor extends EventEmitter {
+  /** @param {object} options */
+  constructor(options) {
+    super();
+    this.options = options;
+  }
+
+  /**
+   * @param {IncomingMessage} request
+   * @param {Duplex} socket
+   */
+  handleUpgrade(request, socket) {
+    if (!socket.writable) return void socket.destroy();
+    const lines = ["HTTP/1.1 101 Switching Protocols"];
+    this.emit("headers", lines, request);
+    attemptOf(request)?.acceptUpgrade(request, Buffer.from(`${lines.join("\r\n")}\r\n\r\n`));
+  }
+
+  close() {}
 }
 
-/** @param {number} status of HTTP */
-const canPass = (status) => status >= 500 || status === 408 || status === 429;
+/**
+ * Ends a handshake at an exception that would end an official server.
+ * @param {IncomingMessage} request
+ * @param {() => unknown} run
+ */
+function abortAtException(request, run) {
+  Promise.try(run).catch((error) => {
+    reportException("The response to a handshake", error);
+    request.socket.destroy();
+  });
+}
 
-class Engine extends EventEmitter {
-  /** @type {Record<string, Connection>} */
-  clients = {};
-  clientsCount = 0;
+class Engine extends official.Engine {
   /** The connections whose application reads how much waits for the client. */
   measuredCount = 0;
-  /** @type {Middleware[]} */
-  middlewares = [];
-  /** @type {import("engine.io").ServerOptions & { path?: string }} */
-  opts = {};
-  /** @type {Set<string>} the clients for which a middleware has failed, by `clientKey` */
-  #failedClients = new Set();
-  keptRequests = new KeptRequests();
-
-  #generateId = () => randomBytes(15).toString("base64url");
+  /** The start of each URL that the HTTP server of Socket.IO passes to this engine. */
+  prefix = "";
+  /** @type {Middleware | undefined} that of the option `cors` */
+  corsMiddleware;
+  #generateId = super.generateId;
   #proxy;
 
   /** @param {import("./proxy").ClientProxy} proxy */
   constructor(proxy) {
-    super();
+    super({ wsEngine: UpgradeAcceptor });
     this.#proxy = proxy;
-    this.on("newListener", (event) => SILENT_ENGINE_EVENTS.has(event) && warnOfSilentEvent("io.engine", event));
+    this.on("newListener", (/** @type {string | symbol} */ event) => {
+      if (SILENT_ENGINE_EVENTS.has(event)) warnOfSilentEvent("io.engine", event);
+    });
+  }
+
+  /**
+   * Socket.IO creates its engine when it is attached. This one exists from the start, and gets its options later.
+   * @param {Record<string, any>} options
+   */
+  configure(options) {
+    const given = Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
+    const cors = given.cors && guardCors(given.cors);
+    const { opts, middlewares } = new official.Engine({ ...given, cors, wsEngine: UpgradeAcceptor });
+    /** @type {Record<string, any>} */
+    this.opts = { ...opts, cors: given.cors ?? false };
+    [this.corsMiddleware] = middlewares;
+    this.prefix = this._computePath(options);
+    this.init();
+  }
+
+  /**
+   * @param {import("node:http").Server} server
+   * @param {import("engine.io").AttachOptions} [options]
+   */
+  attach(server, options = {}) {
+    super.attach(server, options);
+    // That listener would close the connections, which the worker hands over instead.
+    server.off("close", /** @type {any} */ (server.listeners("close").at(-1)));
+    this.#proxy.attach(server, this._computePath(options));
   }
 
   /** @type {import("engine.io").Server["handleRequest"]} */
   handleRequest(request, response) {
-    this.#proxy.handleRequest(request, response, this.opts);
+    const runStack = () => super.handleRequest(request, response);
+    if (request.socket instanceof RequestSocket) runStack();
+    else this.#proxy.handleRequest(request, response, runStack);
   }
 
   /** @type {import("engine.io").Server["handleUpgrade"]} */
   handleUpgrade(request, socket, head) {
-    this.#proxy.handleUpgrade(request, socket, head, this.opts);
+    const runStack = () => super.handleUpgrade(request, socket, head);
+    if (request.socket instanceof RequestSocket) runStack();
+    else this.#proxy.handleUpgrade(request, socket, head, runStack);
   }
 
-  /** @type {import("engine.io").Server["attach"]} */
-  attach(server, options) {
-    this.#proxy.attach(server, { ...this.opts, path: "/engine.io", ...options });
+  /** @type {(request: IncomingMessage, response: ServerResponse, done: (error?: unknown) => void) => void} */
+  _applyMiddlewares(request, response, done) {
+    const all = this.corsMiddleware ? [this.corsMiddleware, ...this.middlewares] : this.middlewares;
+    const proceed = (/** @type {unknown} */ error) => abortAtException(request, () => done(error));
+    super._applyMiddlewares.call({ middlewares: all.map(guardMiddleware) }, request, response, proceed);
   }
 
-  /** @param {string} transport */
-  upgrades(transport) {
-    return transport === "polling" && this.opts.allowUpgrades !== false ? ["websocket"] : [];
+  /** @type {(request: any, isUpgrade: boolean, done: (code?: number, context?: any) => void) => void} */
+  verify(request, isUpgrade, done) {
+    // Only handshakes come here. With the sid of an open connection, one would skip `allowRequest`.
+    if (request._query.sid) return done(UNKNOWN_SID, { sid: request._query.sid });
+    let isDecided = false;
+    /** @type {typeof done} */
+    const decide = (code, context) => {
+      if (isDecided) return;
+      isDecided = true;
+      if (code === FORBIDDEN || context?.error)
+        attemptOf(request)?.noteForbidden?.(typeof context.message === "string" ? context.message : "Forbidden");
+      abortAtException(request, () => done(code, context));
+    };
+    Promise.try(() => super.verify(request, isUpgrade, decide)).catch((error) => {
+      reportException("allowRequest", error);
+      decide(BAD_REQUEST, { name: "ALLOW_REQUEST_FAILURE", error: error ?? true });
+    });
+  }
+
+  /**
+   * The last step of a polling handshake, which would create the connection.
+   * @param {string} transport
+   * @param {IncomingMessage} request
+   */
+  handshake(transport, request) {
+    const lastStep = (/** @type {string} */ id) => this.#officialResponse(transport, request, id);
+    abortAtException(request, () => attemptOf(request)?.acceptPolling(request, lastStep));
+  }
+
+  /**
+   * Lets the official code respond to a polling handshake, with its cookie and its events for headers, and discards
+   * the connection that it creates.
+   * @param {string} transport
+   * @param {IncomingMessage} request
+   * @param {string} id
+   */
+  async #officialResponse(transport, request, id) {
+    const response = { headers: {}, body: "" };
+    const recorder = {
+      writeHead: (/** @type {number} */ _status, /** @type {{}} */ headers) => (response.headers = headers),
+      end: (/** @type {string} */ body) => (response.body = body),
+    };
+    /** @type {any} */
+    const engine = {
+      __proto__: official.Engine.prototype,
+      // The node refuses revision 3, because its setting applies unless the application has the option.
+      opts: { ...this.opts, allowEIO3: true, httpCompression: false, initialPacket: undefined },
+      clients: {},
+      generateId: () => id,
+      emit: (/** @type {string} */ event, /** @type {any[]} */ ...args) => {
+        if (event === "connection") args[0].onClose("forced close");
+        else if (event.endsWith("headers")) this.emit(event, ...args);
+      },
+    };
+    await engine.handshake(transport, Object.assign(request, { res: recorder }), () => {
+      throw new Error(`Engine.IO cannot create the transport ${transport} for this request`);
+    });
+    return response;
   }
 
   get generateId() {
@@ -129,114 +227,6 @@ class Engine extends EventEmitter {
   async onWebTransportSession(session) {
     warnOfIgnored("io.engine.onWebTransportSession", "Let clients use a WebSocket");
     session.close?.();
-  }
-
-  /** @param {Middleware} middleware */
-  use(middleware) {
-    this.middlewares.push(middleware);
-  }
-
-  /**
-   * The option `cors` as a middleware, if it has a function. That can refuse a page on every transport, by an error.
-   * Other values only choose headers, which the nodes do.
-   * @returns {Middleware[]}
-   */
-  get #originCheck() {
-    /** @type {any} */
-    const options = this.opts.cors;
-    return typeof options === "function" || typeof options?.origin === "function" ? [cors(options)] : [];
-  }
-
-  get checksHandshakes() {
-    return Boolean(this.opts.allowRequest) || this.middlewares.length > 0 || this.#originCheck.length > 0;
-  }
-
-  /**
-   * Only a refused handshake gives a client both a `connect_error` and a retry, as on npm's server. So the middlewares
-   * also run here, but only for a client for which they have failed: they may use up a ticket.
-   * @param {RequestDetails & { id: string }} details
-   * @param {import("./request").LocalEnd} local
-   * @param {(verdict: string | null | { keeps_request: true }) => void} decide
-   */
-  async checkHandshake(details, local, decide) {
-    const request = createRequest(details, local);
-    const checkedRequest = beforeCheck(request);
-    const hasFailed = this.#failedClients.size > 0 && this.#failedClients.delete(clientKey(details));
-    const outcome = await (hasFailed ? this.admit(request, details) : this.#runMiddlewares(this.#originCheck, request));
-    if (outcome !== "admitted") return decide("Bad request");
-    if (!this.opts.allowRequest) return decide(null);
-    const hasChanged = watchRequest(request);
-    this.opts.allowRequest(request, (message, isAllowed) => {
-      if (!isAllowed) return decide(String(message ?? "Forbidden"));
-      if (!hasChanged()) return decide(null);
-      this.keptRequests.keep(details.id, checkedRequest());
-      decide({ keeps_request: true });
-    });
-  }
-
-  /**
-   * Runs `allowRequest` again, for a connection whose first check has put values on a request that this worker lacks.
-   * @param {IncomingMessage} request
-   * @returns {Promise<KeptRequest | undefined>} nothing after a refusal
-   */
-  repeatCheck(request) {
-    const checkedRequest = beforeCheck(request);
-    return new Promise((resolve) => {
-      if (!this.opts.allowRequest) return resolve(checkedRequest());
-      this.opts.allowRequest(request, (_message, isAllowed) => resolve(isAllowed ? checkedRequest() : undefined));
-    });
-  }
-
-  /**
-   * Checks the origin again, because a worker of another version may have allowed the handshake.
-   * @param {IncomingMessage} request
-   * @param {RequestDetails} details
-   * @param {boolean} [endsResponse] true for one run of each handshake
-   */
-  async admit(request, details, endsResponse) {
-    const middlewares = [...this.#originCheck, ...this.middlewares];
-    const outcome =
-      middlewares.length === 0 ? "admitted" : await this.#runMiddlewares(middlewares, request, endsResponse);
-    if (outcome !== "failed") return outcome;
-    const [first] = this.#failedClients.add(clientKey(details));
-    if (this.#failedClients.size > MAX_FAILED_CLIENTS) this.#failedClients.delete(first);
-    return outcome;
-  }
-
-  /**
-   * A middleware that ends the response refuses the client. An error may have a cause that passes, such as a session
-   * store that is down.
-   * @param {Middleware[]} middlewares
-   * @param {IncomingMessage} request
-   * @returns {Promise<"admitted" | "refused" | "failed">}
-   */
-  #runMiddlewares(middlewares, request, endsResponse = false) {
-    if (middlewares.length === 0) return Promise.resolve("admitted");
-    return new Promise((resolve) => {
-      const handshake = new HandshakeResponse(request, endsResponse);
-      const { response } = handshake;
-      const remaining = [...middlewares];
-      let isEnding = false;
-      handshake.ended.then(() => isEnding || resolve(canPass(response.statusCode) ? "failed" : "refused"));
-      /** @param {unknown} [error] */
-      const next = (error) => {
-        // express-session reports a failed save in this way.
-        if (isEnding) return void (error && warnOfFailedEnd(error));
-        const middleware = remaining.shift();
-        if (!error && middleware) return middleware(request, response, next);
-        // A middleware can refuse the client, and call `next` nevertheless.
-        if (handshake.hasEnded) return;
-        isEnding = true;
-        handshake.end(error ? 400 : 200).then(() => resolve(error ? "failed" : "admitted"));
-      };
-      Object.assign(request, { res: response });
-      next();
-    });
-  }
-
-  close() {
-    for (const connection of Object.values(this.clients)) connection.close();
-    return this;
   }
 }
 
@@ -263,8 +253,9 @@ class Connection extends EventEmitter {
   /** @type {HeldFrames | undefined} */
   heldFrames;
   #dispatcher;
-  /** @type {Promise<"admitted" | "refused" | "failed">} after "failed", the client must connect again */
+  /** @type {boolean | Promise<boolean>} whether the application's HTTP stack admits the request in this worker */
   #admission;
+  #isNew;
   #isAnnounced = false;
 
   /**
@@ -287,37 +278,12 @@ class Connection extends EventEmitter {
     this.remoteAddress = details.address;
     /** @type {Transport} */
     this.transport = new Transport(this, details.transport);
-    const kept = details.request_id === undefined ? undefined : engine.keptRequests.take(details.request_id);
-    const close = () => this.close();
-    if (kept) RequestSocket.attach(kept.request.socket, close);
-    if (kept && details.query) completeQuery(kept, details.query);
-    this.request = kept?.request ?? createRequest(details, { ...dispatcher.localEnd, close });
+    const { request, admission } = dispatcher.worker.verdicts.requestOf(details, dispatcher.localEnd);
+    this.request = request;
+    this.#admission = admission;
+    this.#isNew = isNew;
     engine.clients[this.id] = this;
     engine.clientsCount += 1;
-    const lacksValues = details.request_id !== undefined && !kept;
-    this.#admission = lacksValues ? this.#checkAndAdmit(isNew) : this.#admit(kept, isNew);
-  }
-
-  /**
-   * @param {KeptRequest | undefined} checked
-   * @param {boolean} isNew
-   */
-  #admit(checked, isNew) {
-    const admit = () => this.server.admit(this.request, this.details, isNew);
-    return checked && this.server.middlewares.length > 0 ? withoutAddedKeys(checked, admit) : admit();
-  }
-
-  /**
-   * After a refusal, the client repeats its handshake, with fresh credentials.
-   * @param {boolean} isNew
-   * @returns {Promise<"admitted" | "refused" | "failed">}
-   */
-  async #checkAndAdmit(isNew) {
-    const checked = await this.server.repeatCheck(this.request);
-    if (checked) return this.#admit(checked, isNew);
-    const { placement } = this.#dispatcher;
-    if (isNew && placement && placement !== "single") printOnce("second refusal", SECOND_REFUSAL);
-    return "failed";
   }
 
   /**
@@ -326,12 +292,18 @@ class Connection extends EventEmitter {
    * @param {object} auth
    */
   async connect(handle, auth) {
-    const outcome = await this.#admission;
+    const isAdmitted = await this.#admission;
     const disconnect = unfinishedDisconnect(handle.id);
     if (disconnect) await disconnect;
-    if (outcome === "failed") return handle.reconnect();
-    if (outcome === "refused") return handle.refuse({ message: "Bad request" });
+    if (!isAdmitted) {
+      const { placement } = this.#dispatcher;
+      if (this.#isNew && placement && placement !== "single") printOnce("second refusal", SECOND_REFUSAL);
+      // The client's next handshake gets the application's response.
+      return handle.reconnect();
+    }
     if (handle.hasEnded) return;
+    const { socket } = this.request;
+    if (socket instanceof RequestSocket) RequestSocket.listen(socket, { close: () => this.close() });
     handlesByAuth.set(auth, handle);
     // For protocol 3, Socket.IO would connect to "/" by itself and look for `auth` in the name. The node has done both.
     this.protocol = 4;

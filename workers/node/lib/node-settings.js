@@ -1,8 +1,6 @@
-// Compares the options of Socket.IO with the settings of a node, and writes those that differ as TOML.
+// Compares the options that a handshake cannot carry with the settings of a node, and writes those that differ as TOML.
 "use strict";
 
-const { isDeepStrictEqual } = require("node:util");
-const values = require("./option-values");
 const { parserName } = require("./parsers");
 const { warnOfIgnored } = require("./warnings");
 
@@ -14,36 +12,16 @@ const { warnOfIgnored } = require("./warnings");
  * @property {string} section of the settings' file
  * @property {string[]} lines of TOML
  * @property {boolean} isRemark whether the lines are a comment on something that no setting can express
+ * @property {boolean} [isBinding] whether the application cannot run with the node's value, even if the user wrote it
  */
 
 const WORKER_TIMEOUT = "gateway.worker_timeout";
-
-/** @param {unknown} value */
-const unlessFalse = (value) => value !== false;
-
-/**
- * For each option: its setting, the default of that, and the conversion, which returns nothing if no value fits.
- * @type {Record<string, [string, unknown, (value: any, remark: import("./option-values").Remark) => unknown]>}
- */
-const SETTINGS = {
-  path: ["engine.path", "/socket.io", values.path],
-  addTrailingSlash: ["engine.add_trailing_slash", true, unlessFalse],
-  allowEIO3: ["engine.allow_eio3", false, Boolean],
-  allowUpgrades: ["engine.allow_upgrades", true, Boolean],
-  cookie: ["engine.cookie", false, values.cookie],
-  cors: ["engine.cors", false, values.cors],
-  httpCompression: ["engine.http_compression", true, values.compression],
-  maxHttpBufferSize: ["engine.max_payload_bytes", 1e6, values.payloadBytes],
-  perMessageDeflate: ["engine.websocket_compression", false, values.compression],
-  pingInterval: ["engine.ping_interval", 25_000, values.timeout],
-  pingTimeout: ["engine.ping_timeout", 20_000, values.timeout],
-  transports: ["engine.transports", ["polling", "websocket"], values.transports],
-  upgradeTimeout: ["engine.upgrade_timeout", 10_000, values.timeout],
-  cleanupEmptyChildNamespaces: ["socketio.cleanup_empty_child_namespaces", false, Boolean],
-  connectTimeout: ["socketio.connect_timeout", 45_000, (ms) => values.timeout(ms || undefined)],
-  parser: ["socketio.parser", "default", parserName],
-  serveClient: ["socketio.serve_client", true, unlessFalse],
-};
+const DEFAULT_PING_INTERVAL_MS = 25_000;
+const DEFAULT_PING_TIMEOUT_MS = 20_000;
+const DEFAULT_RECOVERY_MS = 120_000;
+const DAY_MS = 24 * 60 * 60 * 1000;
+/** The paths that a node accepts. */
+const PATH = /^(\/(?!\.\.?(\/|$))([\w.~!$&'()*+,;=:@-]|%[\da-f]{2})*)+$/i;
 
 /** The options without a setting, each with its fix. */
 const IGNORED_OPTIONS = {
@@ -53,69 +31,10 @@ const IGNORED_OPTIONS = {
   wsEngine: "Remove it",
 };
 
-/** @type {Record<string, Table>} The defaults of the settings that are tables, by the last part of their keys. */
-const TABLES = {
-  cookie: { name: "io", path: "/", http_only: true, secure: false, partitioned: false, same_site: "lax" },
-  cors: {
-    origin: "*",
-    methods: ["GET", "HEAD", "PUT", "PATCH", "POST", "DELETE"],
-    allowed_headers: [],
-    exposed_headers: [],
-    credentials: false,
-    preflight_continue: false,
-    options_success_status: 204,
-  },
-  http_compression: { threshold_bytes: 1024, level: 6 },
-  recovery: { max_age: 120_000, skip_middlewares: false },
-  websocket_compression: { threshold_bytes: 1024, level: 6 },
-};
-
-/** @param {Table} table */
-const givenEntries = (table) => Object.entries(table).filter(([, value]) => value !== undefined && value !== null);
-
-/**
- * Gives equal values one form: tables with their defaults, and texts as sorted lists.
- * @param {string} name
- * @param {any} value
- * @returns {unknown}
- */
-function normalized(name, value) {
-  if (typeof value === "string" || Array.isArray(value)) return [value].flat().sort();
-  if (!value || !TABLES[name]) return value;
-  const table = { ...TABLES[name], ...Object.fromEntries(givenEntries(value)) };
-  // Socket.IO has no such option.
-  delete table.max_bytes;
-  return Object.fromEntries(Object.entries(table).map(([key, item]) => [key, normalized("", item)]));
-}
-
-/**
- * @param {string} name
- * @param {any} value
- * @returns {string}
- */
-function assignment(name, value) {
-  if (/(_age|_interval|_timeout)$/.test(name)) return `${name} = "${value}ms"`;
-  if (Array.isArray(value)) return `${name} = [${value.map((item) => JSON.stringify(item)).join(", ")}]`;
-  if (typeof value !== "object") return `${name} = ${JSON.stringify(value)}`;
-  const entries = givenEntries(value).map(([key, item]) => assignment(key, item));
-  return `${name} = ${entries.length === 0 ? "{}" : `{ ${entries.join(", ")} }`}`;
-}
-
-/**
- * Settings combine key by key. So a key that the option omits needs its default, if the node has another value.
- * @param {string} name
- * @param {any} wanted
- * @param {any} actual
- * @returns {unknown}
- */
-function withResetKeys(name, wanted, actual) {
-  /** @type {(value: unknown) => boolean} */
-  const isTable = (value) => typeof value === "object" && value !== null;
-  if (!TABLES[name] || !isTable(wanted) || !isTable(actual)) return wanted;
-  const resets = Object.entries(TABLES[name]).filter(
-    ([key, value]) => !isDeepStrictEqual(normalized("", actual[key] ?? value), normalized("", value)),
-  );
-  return { ...Object.fromEntries(resets), ...Object.fromEntries(givenEntries(wanted)) };
+/** @type {(ms: unknown, highest: number) => number | undefined} */
+function duration(ms, highest) {
+  const whole = Math.floor(Number(ms ?? NaN));
+  return Number.isNaN(whole) ? undefined : Math.min(Math.max(whole, 1), highest);
 }
 
 /**
@@ -137,6 +56,28 @@ function recoveryKeys(namespaces, settings) {
 }
 
 /**
+ * @param {Table} option `connectionStateRecovery`
+ * @param {string} key of the setting
+ * @param {Table | false | undefined} actual the node's value
+ * @returns {Difference[]}
+ */
+function recoveryDifferences(option, key, actual) {
+  const maxAge = duration(option.maxDisconnectionDuration, 365 * DAY_MS);
+  // No printed block may switch the middleware off. So only a demand for middleware can differ from the node.
+  const demandsMiddleware = Object.hasOwn(option, "skipMiddlewares") && !option.skipMiddlewares;
+  const { max_age: actualAge = DEFAULT_RECOVERY_MS, skip_middlewares: skips } = actual || {};
+  const hasOtherAge = (maxAge ?? DEFAULT_RECOVERY_MS) !== actualAge;
+  if (actual && !hasOtherAge && !(demandsMiddleware && skips)) return [];
+  const entries = [
+    ...(maxAge || hasOtherAge ? [`max_age = "${maxAge ?? DEFAULT_RECOVERY_MS}ms"`] : []),
+    ...(demandsMiddleware || skips === false ? ["skip_middlewares = false"] : []),
+  ];
+  const [section, name] = key.split(/\.(?=\w+$)/);
+  const lines = name ? [`${name} = ${entries.length === 0 ? "{}" : `{ ${entries.join(", ")} }`}`] : entries;
+  return [{ option: "connectionStateRecovery", key, section, lines, isRemark: false, isBinding: !actual }];
+}
+
+/**
  * @param {Table} options of Socket.IO
  * @param {string[]} namespaces with "*" if there are dynamic ones
  * @param {Table} settings of the node. A missing key counts as its default
@@ -145,42 +86,33 @@ function recoveryKeys(namespaces, settings) {
 function findDifferences(options, namespaces, settings) {
   /** @type {Difference[]} */
   const differences = [];
-  /** @type {(option: string, key: string, convert: (remark: import("./option-values").Remark) => unknown, actual: unknown) => void} */
-  const compare = (option, key, convert, actual) => {
-    const [section, name = section] = key.split(/\.(?=\w+$)/);
-    const add = (/** @type {string[]} */ lines, isRemark = false) =>
-      void differences.push({ option, key, section, lines, isRemark });
-    const wanted = convert((remark) => add([`# ${name} ${remark.replace(/\p{C}/gu, "?")}`], true));
-    if (wanted === undefined || isDeepStrictEqual(normalized(name, wanted), normalized(name, actual))) return;
-    const printed = /** @type {any} */ (withResetKeys(name, wanted, actual));
-    const entries = key === section ? givenEntries(printed) : [[name, printed]];
-    add(entries.map(([inner, value]) => assignment(inner, value)));
+  /** @type {(option: string, key: string, wanted: unknown, fallback: unknown) => void} */
+  const compare = (option, key, wanted, fallback) => {
+    if (wanted === (settings[key] ?? fallback)) return;
+    const [section, name] = key.split(".");
+    const lines = [`${name} = ${JSON.stringify(wanted)}`];
+    differences.push({ option, key, section, lines, isRemark: false, isBinding: option === "parser" });
   };
-  for (const [option, value] of givenEntries(options)) {
-    if (!Object.hasOwn(SETTINGS, option)) continue;
-    // Workers run a function for the origin, and only polling would also need the headers of the nodes.
-    const hasPolling = options.transports?.includes("polling") !== false;
-    if (option === "cors" && !hasPolling && typeof (value.origin ?? value) === "function") continue;
-    const [key, fallback, convert] = SETTINGS[option];
-    if (value !== settings[key]) compare(option, key, (remark) => convert(value, remark), settings[key] ?? fallback);
+  const { path, addTrailingSlash, parser, connectionStateRecovery: recovery } = options;
+  const trimmedPath = String(path ?? "").replace(/\/+$/, "");
+  if (PATH.test(trimmedPath)) compare("path", "engine.path", trimmedPath, "/socket.io");
+  else if (typeof path === "string" && path !== settings["engine.path"]) {
+    const remark = `# path cannot be ${JSON.stringify(path)} at a node. Clients that connect to a node need a path such as "/socket.io"`;
+    const lines = [remark.replace(/\p{C}/gu, "?")];
+    differences.push({ option: "path", key: "engine.path", section: "engine", lines, isRemark: true });
   }
+  if (typeof addTrailingSlash === "boolean")
+    compare("addTrailingSlash", "engine.add_trailing_slash", addTrailingSlash, true);
+  if (parser) compare("parser", "socketio.parser", parserName(parser), "default");
   // Applications raise `pingTimeout` for handlers that block. Those now delay the worker's pongs, and not the client's.
-  const [, defaultInterval] = SETTINGS.pingInterval;
-  const [, defaultTimeout] = SETTINGS.pingTimeout;
   const pingTimeout = Number(options.pingTimeout);
-  if (pingTimeout > Number(defaultTimeout) && pingTimeout > settings[WORKER_TIMEOUT]) {
-    const wanted = values.timeout(Number(values.timeout(options.pingInterval) ?? defaultInterval) + pingTimeout);
-    compare("pingTimeout", WORKER_TIMEOUT, () => wanted, settings[WORKER_TIMEOUT]);
+  if (pingTimeout > DEFAULT_PING_TIMEOUT_MS && pingTimeout > settings[WORKER_TIMEOUT]) {
+    const interval = duration(options.pingInterval, DAY_MS) ?? DEFAULT_PING_INTERVAL_MS;
+    const wanted = duration(interval + pingTimeout, DAY_MS);
+    compare("pingTimeout", WORKER_TIMEOUT, wanted === settings[WORKER_TIMEOUT] ? wanted : `${wanted}ms`, undefined);
   }
-  const recovery = options.connectionStateRecovery;
-  for (const key of recovery ? recoveryKeys(namespaces, settings) : []) {
-    const wanted = values.recovery(recovery);
-    // No printed block may switch the middleware off. So only a demand for middleware can differ from the node.
-    const demandsMiddleware = wanted.skip_middlewares === false;
-    if (!demandsMiddleware) wanted.skip_middlewares = settings[key]?.skip_middlewares === false ? false : undefined;
-    const actual = settings[key] && { ...settings[key], ...(!demandsMiddleware && { skip_middlewares: false }) };
-    compare("connectionStateRecovery", key, () => wanted, actual ?? false);
-  }
+  for (const key of recovery ? recoveryKeys(namespaces, settings) : [])
+    differences.push(...recoveryDifferences(recovery, key, settings[key]));
   return differences;
 }
 

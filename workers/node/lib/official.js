@@ -1,6 +1,7 @@
 // Loads npm's `socket.io`, on which this package builds.
 "use strict";
 
+const { EventEmitter } = require("node:events");
 const { warn } = require("./warnings");
 
 const FIX = "Run: npm install socket.io@4.8";
@@ -11,6 +12,7 @@ const ALIAS =
 /** The private names that this package calls or replaces. Those of methods end with parentheses. */
 const PRIVATE_NAMES = {
   Server: "_checkNamespace() attachServe() initEngine() _nsps _opts _parser parentNsps",
+  Engine: "_applyMiddlewares() _computePath() handshake() init() verify()",
   Namespace: "_doConnect() _initAdapter() _onServerSideEmit() _remove() emitReserved() run() _fns",
   Socket:
     "_cleanup() _onclose() _onconnect() _onerror() _onpacket() ack() dispatch() emitReserved() emitUntyped() leaveAll() " +
@@ -43,8 +45,11 @@ const { Server, Namespace, Socket } = official;
 if (typeof official !== "function" && !Server) throw new Error(ALIAS);
 if (!Namespace?.prototype._createSocket) throw new Error(`@flotilla/socket.io needs socket.io 4.6 to 4.8. ${FIX}`);
 
-/** @type {Record<"Server" | "Namespace" | "Socket", new (...args: unknown[]) => any>} */
-const classes = { Server, Namespace, Socket };
+/** The server class of Socket.IO's own copy of Engine.IO, which this package may be unable to resolve by its name. */
+const Engine = new Server({ serveClient: false }).attach(new EventEmitter()).engine.constructor;
+
+/** @type {Record<"Engine" | "Server" | "Namespace" | "Socket", new (...args: unknown[]) => any>} */
+const classes = { Engine, Server, Namespace, Socket };
 
 const missing = Object.entries(classes).flatMap(([owner, type]) =>
   PRIVATE_NAMES[/** @type {keyof typeof classes} */ (owner)]

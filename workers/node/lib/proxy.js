@@ -3,16 +3,17 @@
 
 const http = require("node:http");
 const https = require("node:https");
-const cors = require("cors");
+const { attempts } = require("./attempts");
+const { parseResponse } = require("./response");
 const { clearInterval, setInterval, setTimeout } = require("./timers");
+const { KEPT_HEADER } = require("./verdicts");
 
 /** @import { Server as Listener } from "node:net" */
 /** @import { Duplex } from "node:stream" */
-/** @import { AttachOptions, ServerOptions } from "engine.io" */
 
 /** @typedef {{ node: URL, path: string, secret: string }} ClientAddress where a node serves clients. `path` has no slash at its end */
-/** @typedef {{ server: URL, path: string, secret?: string }} Target */
-/** @typedef {(request: any, response: any, next: (error?: unknown) => void) => void} Middleware */
+/** @typedef {{ server: URL, path: string, secret?: string, kept?: string }} Target `kept` is the value of `KEPT_HEADER` */
+/** @typedef {Pick<http.IncomingMessage, "method" | "headers" | "socket">} Sent what the client has sent */
 
 /** These describe one HTTP/1 connection, and HTTP/2 forbids them. */
 const CONNECTION_HEADERS = ["connection", "keep-alive", "transfer-encoding"];
@@ -57,11 +58,19 @@ function directOptions({ protocol }) {
   return { ...Object.fromEntries(globalOptions.filter(([name]) => TLS_OPTIONS.includes(name))), agent: HTTPS_AGENT };
 }
 
-/** @type {(options: ServerOptions) => Middleware} It answers a preflight itself, and passes an error to refuse an origin. */
-const corsOf = (options) => (options.cors ? cors(options.cors) : (_request, _response, next) => next());
-
-/** @param {http.IncomingMessage} request that the application has routed itself, from any path */
+/** @param {http.IncomingMessage} request that the application may have routed itself, from any path */
 const queryOf = ({ url = "" }) => url.replace(/^[^?]*/, "");
+
+/**
+ * @param {...http.OutgoingHttpHeaders} parts a later one replaces the headers of an earlier one
+ * @returns {[string, string][]}
+ */
+function headerPairs(...parts) {
+  const byName = new Map(parts.flatMap(Object.entries).map(([name, value]) => [name.toLowerCase(), value]));
+  return [...byName].flatMap(([name, values]) =>
+    [values].flat().map((value) => /** @type {[string, string]} */ ([name, String(value)])),
+  );
+}
 
 /**
  * Never empty, because a node would then take the last address that the client has written.
@@ -73,7 +82,7 @@ function peerAddress({ remoteAddress, server }) {
   return remoteAddress?.replace(/%.*/, "") ?? (isUnixSocket ? "127.0.0.1" : "0.0.0.0");
 }
 
-/** @param {http.IncomingMessage} request */
+/** @param {Sent} request */
 function forwardedHeaders({ headers, socket }) {
   return {
     "x-forwarded-proto": "encrypted" in socket && socket.encrypted ? "https" : "http",
@@ -88,11 +97,10 @@ function forwardedHeaders({ headers, socket }) {
  * Lets the node take the last entry of `X-Forwarded-For` as its peer, and give handlers the forwarding headers as they
  * have arrived here.
  * @param {http.ClientRequest} upstream
- * @param {http.IncomingMessage} request
+ * @param {Sent} request
  * @param {string} secret of the node, which proves that no client has written these headers
  */
 function addOriginalHeaders(upstream, { headers }, secret) {
-  for (const name of Object.keys(headers)) if (name.startsWith(OWN_PREFIX)) upstream.removeHeader(name);
   upstream.setHeader("flotilla-proxy", secret);
   for (const name of FORWARDING_HEADERS) {
     const value = headers[name];
@@ -101,17 +109,17 @@ function addOriginalHeaders(upstream, { headers }, secret) {
 }
 
 /**
+ * A header of the node replaces one that the response has, because the node repeats the headers of the verdict.
  * @param {http.IncomingMessage} answer
  * @param {http.ServerResponse} response
- * @param {boolean} hasOwnCors whether the application's option `cors` replaces the node's setting
  */
-function copyHead({ statusCode, headers }, response, hasOwnCors) {
-  for (const [name, value = ""] of Object.entries(headers)) {
-    if (CONNECTION_HEADERS.includes(name) || (hasOwnCors && name.startsWith("access-control-"))) continue;
-    response.setHeader(
-      name,
-      name === "vary" && response.hasHeader(name) ? `${response.getHeader(name)}, ${value}` : value,
-    );
+function copyHead({ statusCode, headersDistinct }, response) {
+  for (const [name, values = []] of Object.entries(headersDistinct)) {
+    if (CONNECTION_HEADERS.includes(name)) continue;
+    if (name === "vary") {
+      const names = [response.getHeader(name) ?? [], values].flat().join().split(/ *, */);
+      response.setHeader(name, [...new Set(names)].join(", "));
+    } else response.setHeader(name, values.length === 1 ? values[0] : values);
   }
   response.writeHead(statusCode ?? 502);
 }
@@ -139,11 +147,12 @@ function refuse(client, status) {
  * @param {http.ClientRequest} upstream
  * @param {http.IncomingMessage} request
  * @param {http.ServerResponse} response
- * @param {boolean} hasOwnCors
  */
-function relayRequest(upstream, request, response, hasOwnCors) {
+function relayRequest(upstream, request, response) {
   upstream.on("response", (answer) => {
-    copyHead(answer, response, hasOwnCors);
+    // A middleware can respond, and call `next` nevertheless.
+    if (response.headersSent) return void response.end();
+    copyHead(answer, response);
     answer.on("error", () => response.destroy()).pipe(response);
   });
   request.pipe(upstream);
@@ -192,6 +201,8 @@ class ClientProxy {
   #listeners = new WeakSet();
   /** @type {NodeJS.Timeout | undefined} */
   #closeChecks;
+  /** @type {string[]} the paths at which the engine is attached */
+  #prefixes = [];
   #worker;
 
   /** @param {import("./worker").Worker} worker */
@@ -200,48 +211,115 @@ class ClientProxy {
   }
 
   /**
-   * @param {http.Server} server
-   * @param {AttachOptions & ServerOptions & { path: string }} options
+   * @param {http.Server} server to which the engine has been attached
+   * @param {string} prefix
    */
-  attach(server, options) {
-    const { path, addTrailingSlash = true, destroyUpgrade = true, destroyUpgradeTimeout = 1000 } = options;
-    const prefix = path.replace(/\/$/, "") + (addTrailingSlash ? "/" : "");
-    /** @param {http.IncomingMessage} request */
-    const belowPath = ({ url = "" }) => url.slice(prefix.length).replace(/^\//, "");
-    const listeners = server.listeners("request");
-    server.removeAllListeners("request");
-    server.on("request", (request, response) => {
-      if (!request.url?.startsWith(prefix)) {
-        for (const listener of listeners) listener.call(server, request, response);
-        return;
-      }
-      if (belowPath(request).split("?")[0] === CHECK_PATH) return this.#answerCheck(response);
-      this.handleRequest(request, response, options, belowPath(request));
-    });
-    server.on("upgrade", (request, socket, head) => {
-      if (request.url?.startsWith(prefix))
-        return this.handleUpgrade(request, socket, head, options, belowPath(request));
-      socket.on("error", () => socket.destroy());
-      if (!destroyUpgrade) return;
-      setTimeout(() => request.socket.bytesWritten === 0 && socket.destroy(), destroyUpgradeTimeout).unref();
-    });
+  attach(server, prefix) {
+    this.#prefixes.push(prefix);
     this.#intercept(server, prefix);
   }
 
-  /** @type {(request: http.IncomingMessage, response: http.ServerResponse, options: ServerOptions, rest?: string) => void} */
-  handleRequest(request, response, options, rest = queryOf(request)) {
-    corsOf(options)(request, response, (error) => {
-      if (!error) return this.#request(request, rest, response, Boolean(options.cors));
-      response.writeHead(400, { "content-type": "application/json" }).end('{"code":3,"message":"Bad request"}');
-    });
+  /** @param {http.IncomingMessage} request */
+  #belowPath(request) {
+    const { url = "" } = request;
+    const prefix = this.#prefixes.find((prefix) => url.startsWith(prefix));
+    return prefix === undefined ? queryOf(request) : url.slice(prefix.length).replace(/^\//, "");
   }
 
-  /** @type {(request: http.IncomingMessage, socket: Duplex, head: Buffer, options: ServerOptions, rest?: string) => void} */
-  handleUpgrade(request, socket, head, options, rest = queryOf(request)) {
+  /**
+   * @param {http.IncomingMessage} request
+   * @param {http.ServerResponse} response
+   * @param {() => void} runStack gives the request to the official engine
+   */
+  async handleRequest(request, response, runStack) {
+    if (this.#belowPath(request).split("?")[0] === CHECK_PATH) return this.#answerCheck(response);
+    const route = await this.#route(request, response);
+    /** @param {import("./verdicts").OwnPortRequest} [admitted] */
+    const pass = (admitted) => {
+      const upstream = route.open(admitted);
+      if (upstream) relayRequest(upstream, request, response);
+      else if (response.headersSent) response.end();
+      else response.writeHead(503).end("no Flotilla node can take this request");
+    };
+    if (!route.isDecidedHere) {
+      // The option also covers the responses that no verdict shapes, such as 503 and those of a node of 0.2.0.
+      const { corsMiddleware = (_request, _response, next) => next() } = this.#worker.engine;
+      return void corsMiddleware(request, response, (error) => {
+        if (!error) return pass();
+        response.writeHead(400, { "content-type": "application/json" }).end('{"code":3,"message":"Bad request"}');
+      });
+    }
+    attempts.set(request, {
+      acceptPolling: (_request, lastStep) =>
+        pass({ request, headersFor: async (id) => headerPairs(response.getHeaders(), (await lastStep(id)).headers) }),
+      acceptUpgrade() {},
+    });
+    runStack();
+  }
+
+  /**
+   * @param {http.IncomingMessage} request
+   * @param {Duplex} socket
+   * @param {Buffer} head
+   * @param {() => void} runStack gives the request to the official engine
+   */
+  async handleUpgrade(request, socket, head, runStack) {
     socket.on("error", () => socket.destroy());
-    corsOf(options)(request, new http.ServerResponse(request), (error) =>
-      error ? refuse(socket, 400) : this.#upgrade(request, rest, socket, head),
-    );
+    const route = await this.#route(request, socket);
+    /** @param {import("./verdicts").OwnPortRequest} [admitted] */
+    const pass = (admitted) => {
+      if (!socket.writable) return;
+      const upstream = route.open(admitted);
+      if (upstream) relayUpgrade(upstream, socket, head);
+      else refuse(socket, 503);
+    };
+    if (!route.isDecidedHere) return pass();
+    attempts.set(request, {
+      acceptPolling() {},
+      acceptUpgrade: (_request, written) =>
+        pass({ request, headersFor: async () => parseResponse(written)?.headers ?? [] }),
+    });
+    runStack();
+  }
+
+  /**
+   * Waits for a node, and notes the request before the application can change it. Only the link decides the host.
+   * @param {http.IncomingMessage} request
+   * @param {Duplex | http.ServerResponse} client
+   */
+  async #route(request, client) {
+    // A node trusts these headers from a worker, so no client may write them.
+    for (const name of Object.keys(request.headers)) if (name.startsWith(OWN_PREFIX)) delete request.headers[name];
+    const sent = { method: request.method, headers: { ...request.headers }, socket: request.socket };
+    const rest = this.#belowPath(request);
+    const isHandshake = request.method !== "OPTIONS" && !new URLSearchParams(queryOf(request)).get("sid");
+    this.#track(client);
+    this.#trackLasting(request, client);
+    const address = await this.#worker.clientAddress();
+    // The client's retries would reach this worker again, and keep its server from closing.
+    if (!address && this.#worker.isStopped) endKeepAlive(client);
+    /**
+     * Opens the same request at the node.
+     * @param {import("./verdicts").OwnPortRequest} [admitted]
+     */
+    const open = (admitted) => {
+      attempts.delete(request);
+      if (!address || !this.#open.has(client)) return undefined;
+      const kept = admitted && this.#worker.verdicts.keepOwnPortRequest(admitted, client);
+      const target = { server: address.node, path: `${address.path}/${rest}`, secret: address.secret, kept };
+      return this.#repeat(sent, target, client, directOptions(address.node))?.on("error", () => client.destroy());
+    };
+    return { isDecidedHere: isHandshake && address !== undefined && this.#getsOwnQuestions, open };
+  }
+
+  /**
+   * Whether the node will ask this worker about a handshake of its own port. If it may ask another one, the engine's
+   * middleware and `allowRequest` must only run there, because they can use up a ticket.
+   */
+  get #getsOwnQuestions() {
+    const { dispatcher, standby, verdicts } = this.#worker;
+    const isPlacedByKey = dispatcher?.placement === "query" || dispatcher?.placement === "cookie";
+    return standby.isActive && dispatcher?.stoppedAt === 0 && !isPlacedByKey && !verdicts.hasOldNode;
   }
 
   /** @param {http.ServerResponse} response */
@@ -310,7 +388,7 @@ class ClientProxy {
     upstream.on("error", () => client.writableEnded || client.destroy());
     if (head) return relayUpgrade(upstream, client, head);
     upstream.setHeader("connection", "close");
-    relayRequest(upstream, request, client, false);
+    relayRequest(upstream, request, client);
   }
 
   /** @param {Duplex | http.ServerResponse} client */
@@ -363,30 +441,12 @@ class ClientProxy {
   }
 
   /**
-   * Opens the same request at a node. Only the link decides the host, never the request.
-   * @param {http.IncomingMessage} request
-   * @param {string} rest its URL below the application's path
-   * @param {Duplex | http.ServerResponse} client
-   */
-  async #forward(request, rest, client) {
-    this.#track(client);
-    this.#trackLasting(request, client);
-    const address = await this.#worker.clientAddress();
-    // The client's retries would reach this worker again, and keep its server from closing.
-    if (!address && this.#worker.isStopped) endKeepAlive(client);
-    if (!address || !this.#open.has(client)) return undefined;
-    const target = { server: address.node, path: `${address.path}/${rest}`, secret: address.secret };
-    const upstream = this.#repeat(request, target, client, directOptions(address.node));
-    return upstream?.on("error", () => client.destroy());
-  }
-
-  /**
-   * @param {http.IncomingMessage} request
+   * @param {Sent} request
    * @param {Target} target
    * @param {Duplex | http.ServerResponse} client
    * @param {http.RequestOptions} more says how to connect
    */
-  #repeat(request, { server, path, secret }, client, more) {
+  #repeat(request, { server, path, secret, kept }, client, more) {
     const options = { ...this.#worker.options.tls, method: request.method, path, timeout: 0, ...more };
     try {
       const upstream = (server.protocol === "https:" ? https : http).request(server, options);
@@ -396,35 +456,12 @@ class ClientProxy {
       // Set afterwards, because TLS would compare the certificate with the client's `Host`.
       for (const [name, value] of Object.entries(forwardedHeaders(request))) upstream.setHeader(name, value);
       if (secret) addOriginalHeaders(upstream, request, secret);
+      if (kept) upstream.setHeader(KEPT_HEADER, kept);
       return upstream;
     } catch {
       // The HTTP client of Node.js refuses some characters that its server accepts.
       return undefined;
     }
-  }
-
-  /**
-   * @param {http.IncomingMessage} request
-   * @param {string} rest
-   * @param {http.ServerResponse} response
-   * @param {boolean} hasOwnCors
-   */
-  async #request(request, rest, response, hasOwnCors) {
-    const upstream = await this.#forward(request, rest, response);
-    if (!upstream) return void response.writeHead(503).end("no Flotilla node can take this request");
-    relayRequest(upstream, request, response, hasOwnCors);
-  }
-
-  /**
-   * @param {http.IncomingMessage} request
-   * @param {string} rest
-   * @param {Duplex} client
-   * @param {Buffer} head
-   */
-  async #upgrade(request, rest, client, head) {
-    const upstream = await this.#forward(request, rest, client);
-    if (!upstream) return refuse(client, 503);
-    relayUpgrade(upstream, client, head);
   }
 }
 

@@ -1,22 +1,25 @@
-// Builds `socket.request` and its socket from the handshake that a node has seen.
+// Builds a copy of a request that a node has received. The copy of a handshake becomes `socket.request`.
 "use strict";
 
-const { EventEmitter } = require("node:events");
 const { IncomingMessage } = require("node:http");
 const { isIPv6 } = require("node:net");
+const { Duplex } = require("node:stream");
 
 /**
- * @typedef {{ url: string, method?: string, headers: Record<string, string>, address: string, port: number, secure?: boolean, query?: object }} RequestDetails
- * @typedef {{ server?: import("node:net").Server, address?: string, close?(): void }} LocalEnd the application's HTTP server, this worker's address, and the connection
+ * @typedef {{ url: string, method?: string, headers: Record<string, string>, address: string, port: number, secure?: boolean }} RequestDetails
+ * @typedef {{ server?: import("node:net").Server, address?: string }} LocalEnd the application's HTTP server, and this worker's address
+ * @typedef {{ write?(bytes: Buffer): void, close(): void }} StreamListener
  */
 
 /** @param {string} address */
 const familyOf = (address) => (isIPv6(address) ? "IPv6" : "IPv4");
 
-/** The client's TCP connection ends at a node, so this has its addresses, but carries no bytes. */
-class RequestSocket extends EventEmitter {
-  /** @type {LocalEnd["close"]} */
-  #close;
+/** The client's TCP connection ends at a node. This stream has its addresses, and passes what is written to a listener. */
+class RequestSocket extends Duplex {
+  bytesRead = 0;
+  bytesWritten = 0;
+  /** @type {StreamListener | undefined} */
+  #listener;
 
   /**
    * @param {RequestDetails} details
@@ -24,37 +27,70 @@ class RequestSocket extends EventEmitter {
    */
   constructor({ address, port, secure }, local) {
     super();
-    const bound = local.server?.address?.();
     this.remoteAddress = address;
     this.remotePort = port;
     this.remoteFamily = familyOf(address);
     this._peername = { address, family: this.remoteFamily, port };
     this.localAddress = local.address ?? "0.0.0.0";
-    this.localPort = bound && typeof bound === "object" ? bound.port : 0;
-    this.localFamily = familyOf(this.localAddress);
     this.encrypted = secure;
-    // Not enumerable, because applications log and clone requests, and an HTTPS server holds its private key.
-    Object.defineProperty(this, "server", { value: local.server, writable: true, configurable: true });
-    this.destroyed = false;
-    this.#close = local.close;
+    /** @type {LocalEnd["server"]} */
+    this.server = local.server;
+    // Not enumerable, because applications log requests, and an HTTPS server holds its private key.
+    Object.defineProperty(this, "server", { enumerable: false });
   }
 
   /**
-   * Lets `destroy` close the connection that a kept request has got.
-   * @param {unknown} socket
-   * @param {() => void} close
+   * Replaces the listener: first the copy that waits for its response, and then the connection.
+   * @param {RequestSocket} socket
+   * @param {StreamListener | undefined} listener
    */
-  static attach(socket, close) {
-    if (socket instanceof RequestSocket && #close in socket) socket.#close = close;
+  static listen(socket, listener) {
+    socket.#listener = listener;
+  }
+
+  get localPort() {
+    const bound = this.server?.address?.();
+    return bound && typeof bound === "object" ? bound.port : 0;
+  }
+
+  get localFamily() {
+    return familyOf(this.localAddress);
   }
 
   address() {
     return { address: this.localAddress, family: this.localFamily, port: this.localPort };
   }
 
-  destroy() {
-    this.destroyed = true;
-    this.#close?.();
+  _read() {}
+
+  /** @type {Duplex["_write"]} */
+  _write(bytes, _encoding, done) {
+    this.bytesWritten += bytes.length;
+    this.#listener?.write?.(bytes);
+    done();
+  }
+
+  /** @type {Duplex["_final"]} */
+  _final(done) {
+    done();
+    this.destroy();
+  }
+
+  /** @type {Duplex["_destroy"]} An HTTP server ignores the errors of its sockets, too. */
+  _destroy(_error, done) {
+    this.#listener?.close();
+    done(null);
+  }
+
+  destroySoon() {
+    this.end();
+  }
+
+  ref() {
+    return this;
+  }
+
+  unref() {
     return this;
   }
 
@@ -73,25 +109,25 @@ class RequestSocket extends EventEmitter {
 
 /**
  * @param {RequestDetails} details
- * @param {LocalEnd} local
+ * @param {RequestSocket} socket
  */
-function createRequest(details, local) {
-  const { url, method = "GET", headers, query } = details;
+function createRequest({ url, method = "GET", headers }, socket) {
   /** @type {any} */
-  const request = new IncomingMessage(/** @type {any} */ (new RequestSocket(details, local)));
-  const rawHeaders = Object.entries(headers).flat();
+  const request = new IncomingMessage(/** @type {any} */ (socket));
+  const rawHeaders = [];
+  for (const name in headers) rawHeaders.push(name, headers[name]);
   // This also gives `headersDistinct` its values. Bun lacks the method.
   request._addHeaderLines?.(rawHeaders, rawHeaders.length);
+  request.push(null);
   return Object.assign(/** @type {IncomingMessage} */ (request), {
     url,
     method,
     headers,
     rawHeaders,
-    _query: query ?? Object.fromEntries(new URLSearchParams(url.replace(/^[^?]*/, ""))),
     httpVersion: "1.1",
     httpVersionMajor: 1,
     httpVersionMinor: 1,
-    upgrade: "upgrade" in headers,
+    upgrade: false,
     complete: true,
   });
 }

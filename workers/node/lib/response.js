@@ -1,69 +1,45 @@
-// The response that middleware gets for a handshake. A node has sent the real one, so this one goes nowhere.
+// Parses the HTTP response that the application has written to the stream of a request.
 "use strict";
 
-const { ServerResponse } = require("node:http");
-const { atMost } = require("./timers");
-const { warnOnce } = require("./warnings");
+/** @typedef {{ status: number, headers: [string, string][], body: Buffer }} Response */
 
-/** How long a client waits for what middleware does at the end of the response. */
-const MAX_END_MS = 2000;
-const SLOW_END = `A middleware of io.engine.use has not ended its response after ${MAX_END_MS} ms, so the client goes on without it. Check the session store`;
-const NO_COOKIES =
-  "A middleware of io.engine.use has set a cookie. Cookies are not sent, because the nodes answer the handshake. " +
-  "Set the cookie in an HTTP request before the client connects";
+const STATUS_LINE = /^HTTP\/1\.[01] (\d{3})/;
+const END_OF_HEAD = "\r\n\r\n";
 
-/** Middleware wraps `writeHead` and `end`, or listens for `finish`, to save a session or to write a log. */
-class HandshakeResponse {
-  hasEnded = false;
-  /** @type {Promise<void>} resolves when a call of `end` has passed all wrappers */
-  ended;
-
-  /**
-   * @param {import("node:http").IncomingMessage} request
-   * @param {boolean} isReal whether the response behaves as one. Otherwise `end` runs no hook and no listener
-   */
-  constructor(request, isReal) {
-    this.response = new ServerResponse(request);
-    this.isReal = isReal;
-    this.ended = new Promise((resolve) => {
-      const end = () => {
-        const isFirst = !this.hasEnded;
-        this.hasEnded = true;
-        resolve();
-        if (isReal && isFirst) this.#finish();
-        return this.response;
-      };
-      Object.assign(this.response, { end });
-    });
+/**
+ * Skips interim responses, such as "103 Early Hints".
+ * @param {Buffer} bytes
+ * @returns {Response | undefined} nothing unless the bytes begin with a whole head
+ */
+function parseResponse(bytes) {
+  const headLength = bytes.indexOf(END_OF_HEAD);
+  const [statusLine, ...lines] = bytes.toString("latin1", 0, Math.max(headLength, 0)).split("\r\n");
+  const status = Number(STATUS_LINE.exec(statusLine)?.[1]);
+  if (!status) return undefined;
+  const body = bytes.subarray(headLength + END_OF_HEAD.length);
+  if (status < 200 && status !== 101) return parseResponse(body);
+  /** @type {Response["headers"]} */
+  const headers = [];
+  let isChunked = false;
+  for (const line of lines) {
+    const colon = line.indexOf(":");
+    const name = line.slice(0, Math.max(colon, 0)).toLowerCase();
+    if (name === "transfer-encoding") isChunked = true;
+    else if (name) headers.push([name, line.slice(colon + 1).trim()]);
   }
+  return { status, headers, body: isChunked ? joinChunks(body) : body };
+}
 
-  #finish() {
-    const { response } = this;
-    ServerResponse.prototype.end.call(response, undefined, "utf8");
-    if (response.hasHeader("set-cookie")) warnOnce("cookie", NO_COOKIES);
-    response.emit("finish");
-    response.emit("close");
-  }
-
-  /**
-   * Ends the response, as Engine.IO does after the last middleware.
-   * @param {number} status
-   */
-  async end(status) {
-    if (!this.isReal) return;
-    try {
-      if (!this.response.headersSent) this.response.writeHead(status);
-      this.response.end();
-    } catch (error) {
-      return warnOfFailedEnd(error);
-    }
-    await atMost(MAX_END_MS, this.ended);
-    if (!this.hasEnded) warnOnce("slow end", SLOW_END);
+/** @param {Buffer} rest a body with `Transfer-Encoding: chunked` */
+function joinChunks(rest) {
+  const chunks = [];
+  for (;;) {
+    const start = rest.indexOf("\r\n") + 2;
+    const size = Number.parseInt(rest.toString("latin1", 0, start), 16);
+    if (!(size > 0)) return Buffer.concat(chunks);
+    chunks.push(rest.subarray(start, start + size));
+    rest = rest.subarray(start + size + 2);
   }
 }
 
-/** @param {unknown} error */
-const warnOfFailedEnd = (error) =>
-  warnOnce("failed end", `A middleware of io.engine.use has failed at the end of its response: ${error}`);
-
-module.exports = { HandshakeResponse, warnOfFailedEnd };
+module.exports = { parseResponse };

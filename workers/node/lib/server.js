@@ -81,7 +81,8 @@ class Server extends official.Server {
       worker.server = this;
       worker.revive = createReviver(common.parser);
       workersByServer.set(this, worker);
-      worker.engine.opts = worker.givenOptions = common;
+      worker.givenOptions = common;
+      this.#configureEngine(worker, common);
       this.eio = worker.engine;
       this.bind(worker.engine);
       watchNest(this, worker);
@@ -144,16 +145,12 @@ class Server extends official.Server {
   initEngine(httpServer, options) {
     const worker = this.#worker;
     if (!worker) return super.initEngine(httpServer, options);
-    if (worker.isStarted && options.allowRequest !== worker.engine.opts.allowRequest) {
-      throw new Error("The server takes clients already. Pass allowRequest to its constructor");
-    }
-    worker.engine.opts = options;
-    // Socket.IO has added these two, whether the application has passed them or not.
-    const { parser, cleanupEmptyChildNamespaces } = worker.givenOptions;
-    worker.givenOptions = { ...worker.givenOptions, ...options, parser, cleanupEmptyChildNamespaces };
+    this.#configureEngine(worker, options);
+    // `options` has this package's own parser.
+    worker.givenOptions = { ...worker.givenOptions, ...options, parser: worker.givenOptions.parser };
     this.httpServer = httpServer;
     this.#mayBeAttachedByRequest = mayBeInRequest(httpServer);
-    worker.proxy.attach(httpServer, options);
+    worker.engine.attach(httpServer, options);
     if (this.serveClient()) this.attachServe(httpServer);
     // No client may arrive before the application listens: its middleware may still be missing.
     const start = () => this.#startByItself("the HTTP server of Socket.IO listens");
@@ -161,9 +158,19 @@ class Server extends official.Server {
     httpServer.on("close", () => worker.stop());
     if (httpServer.listening) start();
     // With @socket.io/sticky, only the primary process listens. This listener is the only trace of `setupWorker(io)`.
-    worker.engine.on("newListener", (event, listener) => {
+    worker.engine.on("newListener", (/** @type {string} */ event, /** @type {Function} */ listener) => {
       if (event === "connection" && String(listener).includes("sticky:connection")) this.#followPrimary(worker);
     });
+  }
+
+  /**
+   * @param {Worker} worker
+   * @param {object} options
+   */
+  #configureEngine({ engine }, options) {
+    engine.configure(options);
+    // Socket.IO runs this for the client's script. The engine's middleware survives an exception of `cors.origin`.
+    this._corsMiddleware = engine.corsMiddleware;
   }
 
   /**
@@ -276,7 +283,7 @@ class Server extends official.Server {
 }
 
 // The constructor of Socket.IO calls these too, before the server has a worker.
-for (const option of ["connectTimeout", "path", "serveClient"]) {
+for (const option of ["connectTimeout", "path"]) {
   Server.prototype[option] = function (/** @type {unknown[]} */ ...args) {
     const worker = workersByServer.get(this);
     if (worker && args[0] !== undefined) worker.givenOptions[option] = args[0];

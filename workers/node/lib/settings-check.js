@@ -1,4 +1,4 @@
-// Decides what follows if the application's options differ from the nodes' settings: an exit, a warning, or new settings.
+// Decides what follows if the application's path, parser or recovery differs from the nodes' settings: an exit, a warning, or new settings.
 "use strict";
 
 const { WORKER_TIMEOUT, blockOf, findDifferences, warnOfIgnoredOptions } = require("./node-settings");
@@ -11,18 +11,6 @@ const { printNotice, printWarning, warn, warnOnce } = require("./warnings");
  * @typedef {NodeSettings & { written: string[], trial: boolean }} Offer the frame `settings`
  */
 
-/** Without their settings, clients cannot connect or lose packets, or they can do what the application forbids. */
-const ESSENTIAL_OPTIONS = new Set([
-  "addTrailingSlash",
-  "allowEIO3",
-  "allowUpgrades",
-  "connectionStateRecovery",
-  "cors",
-  "maxHttpBufferSize",
-  "parser",
-  "path",
-  "transports",
-]);
 /** How long `flotilla try` may take to restart its nodes, before the worker warns that it has no link. */
 const RESTART_MS = 60_000;
 const PASTE = "Put this into the settings of all nodes";
@@ -71,14 +59,17 @@ class SettingsCheck {
   answer({ host }, offer) {
     this.#written = new Set(offer.written);
     this.#isTrial = offer.trial;
-    if (offer.trial) {
+    const differences = this.#differences(settingsOf(offer)).filter(
+      ({ key, isBinding }) => isBinding || !this.#written.has(key),
+    );
+    const essential = differences.filter(({ key, isRemark }) => !isRemark && key !== WORKER_TIMEOUT);
+    // `flotilla try` restarts its nodes with the block, but never replaces a setting that the user has written.
+    if (offer.trial && !essential.some(({ key }) => this.#written.has(key))) {
       this.#restartEndsAt ||= performance.now() + RESTART_MS;
       // The block must stay the same when the nodes run with it, so all other keys count as their defaults.
       const own = Object.entries(offer.settings).filter(([key]) => /^(recovery_exceptions$|namespaces\.)/.test(key));
       return { block: blockOf(this.#unwritten(Object.fromEntries(own)).filter(({ isRemark }) => !isRemark)) };
     }
-    const differences = this.#unwritten(settingsOf(offer));
-    const essential = differences.filter(({ option, isRemark }) => !isRemark && ESSENTIAL_OPTIONS.has(option));
     if (essential.length === 0) return { block: "" };
     const cause = `The node at ${host} lacks the settings for these options of Socket.IO: ${optionsOf(essential)}`;
     return { refusal: `${cause}. ${PASTE}, and restart them:\n\n${blockOf(differences)}\n` };

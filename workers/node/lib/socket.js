@@ -225,11 +225,12 @@ function createSocket(namespace, client, auth) {
   const replaced = namespace.adapter.handles.get(handle.id);
   if (replaced) end(replaced, Cause.REPLACED, { reason: "transport close" });
   const socket = new Socket(handle, namespace, client, auth);
-  const { issued, epoch } = handle.connection.details;
+  const { issued, epoch, secure } = handle.connection.details;
   // With `skipMiddlewares`, Socket.IO would not call `run` for a recovered socket.
   socket.recovered = handle.recovered && handle.check !== "required";
   if (typeof epoch === "number") Object.assign(socket, { epoch });
-  Object.assign(socket.handshake, { issued, time: String(new Date(issued)) });
+  // Behind a trusted proxy, only the node knows the client's scheme.
+  Object.assign(socket.handshake, { issued, time: String(new Date(issued)), secure: Boolean(secure) });
   handle.socket = socket;
   handle.dispatcher.adoptions.replaceTimeout(handle);
   namespace.adapter.register(handle);

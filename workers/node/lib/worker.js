@@ -29,6 +29,7 @@ const { OLD_DATA, Takeover } = require("./takeover");
 const { delay } = require("./timers");
 const { writeTrialNote } = require("./trial");
 const { TWO_SERVERS, forgetUse, hasRival, noteUse } = require("./two-servers");
+const { Verdicts } = require("./verdicts");
 const { printNotice, warn, warnNow, warnOnce } = require("./warnings");
 
 /** @import { SocketName } from "./kept-calls" */
@@ -88,6 +89,8 @@ class Worker {
   /** @type {ClientProxy} */
   proxy = new ClientProxy(this);
   engine = new Engine(this.proxy);
+  /** @type {Verdicts} */
+  verdicts = new Verdicts(this);
   questions = new Questions();
   presence = new Presence();
   backlogReports = new BacklogReports();

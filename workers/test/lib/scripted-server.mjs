@@ -5,8 +5,8 @@ import { until } from "./cluster.mjs";
 import { scriptedNode } from "./scripted.mjs";
 
 const CONNECTION = {
-  url: "/",
-  headers: {},
+  url: "/socket.io/?EIO=4&transport=websocket",
+  headers: { connection: "Upgrade", upgrade: "websocket" },
   secure: false,
   address: "127.0.0.1",
   port: 0,
