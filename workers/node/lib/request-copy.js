@@ -73,7 +73,7 @@ class RequestCopy {
   }
 
   /** @returns {Promise<Outcome>} */
-  run() {
+  run(timeoutMs = RESPONSE_TIMEOUT_MS) {
     const { promise, resolve } = Promise.withResolvers();
     this.#resolve = resolve;
     attempts.set(this.#stream, this);
@@ -85,7 +85,7 @@ class RequestCopy {
       reportException("A listener of the HTTP server", error);
       this.#stream.destroy();
     }
-    this.#timer = setTimeout(() => this.#giveUp(), RESPONSE_TIMEOUT_MS).unref();
+    this.#timer = setTimeout(() => this.#giveUp(), timeoutMs).unref();
     if (!this.#resolve) clearTimeout(this.#timer);
     return promise;
   }

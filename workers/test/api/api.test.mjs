@@ -180,9 +180,8 @@ test("a volatile packet is dropped only directly behind another packet", async (
   }
 });
 
-test("a Redis adapter and the options of Engine.IO are named in warnings", async (t) => {
-  const [io, warning] = await Promise.all([serve(t, { pingInterval: 1 }), nextWarning(t, /settings of all nodes/)]);
-  assert.match(warning.message, /^\[engine\]\nping_interval = "1ms"$/m);
+test("a Redis adapter is named in a warning", async (t) => {
+  const io = await serve(t);
   io.adapter(() => assert.fail("the adapter was used"));
   await nextWarning(t, /adapter is ignored/);
 });
@@ -199,7 +198,7 @@ test("express-session finds the session of the page, and a middleware that answe
   for (const url of [io.url, nodes[2].url]) {
     const [, socket] = await pair(t, io, url, { extraHeaders });
     assert.equal(socket.request.session.user, "ann");
-    await assert.rejects(connect(t, url), /Bad request/);
+    await assert.rejects(connect(t, url, { transports: ["polling"] }), { description: 401 });
   }
 });
 

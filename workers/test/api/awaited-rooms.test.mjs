@@ -9,7 +9,14 @@ import { Cluster, until, within } from "../lib/cluster.mjs";
 import { scriptedNode } from "../lib/scripted.mjs";
 import { serve } from "../lib/servers.mjs";
 
-const CONNECTION = { url: "/", headers: {}, address: "127.0.0.1", secure: false, remote: false, protocol: 4 };
+const CONNECTION = {
+  url: "/socket.io/?EIO=4&transport=polling",
+  headers: {},
+  address: "127.0.0.1",
+  secure: false,
+  remote: false,
+  protocol: 4,
+};
 
 function connect(s, { c = s, stage = 0, rooms = [], data = {}, session = {} } = {}) {
   return ["connect", s, c, `s${s}`, "/", stage, {}, { ...CONNECTION, id: `c${c}` }, rooms, data, session];

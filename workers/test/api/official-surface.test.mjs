@@ -13,7 +13,7 @@ import { differingSettings } from "../lib/differing-settings.mjs";
 import { ask, connect, next } from "../lib/clients.mjs";
 import { Cluster, Process, path, until, within } from "../lib/cluster.mjs";
 import { declared } from "../lib/declared.mjs";
-import { admit, scriptedServer } from "../lib/scripted-server.mjs";
+import { admit, scriptedServer, verdictOf } from "../lib/scripted-server.mjs";
 import { scriptedNode } from "../lib/scripted.mjs";
 import { nextWarning, serve } from "../lib/servers.mjs";
 
@@ -30,29 +30,36 @@ after(() => cluster.stop());
 const WARNING_OPTIONS = {
   adapter: [class {}, "adapter is ignored"],
   addTrailingSlash: [false, "add_trailing_slash = false"],
-  allowEIO3: [true, "allow_eio3 = true"],
-  allowUpgrades: [false, "allow_upgrades = false"],
-  cleanupEmptyChildNamespaces: [true, "cleanup_empty_child_namespaces = true"],
   connectionStateRecovery: [{}, "\\[recovery\\]"],
-  connectTimeout: [1000, "connect_timeout = "],
-  cookie: [true, "cookie = "],
-  cors: [{ origin: "https://a.test" }, "cors = "],
-  httpCompression: [false, "http_compression = false"],
   httpRequestBodyTimeout: [1000, "httpRequestBodyTimeout has no effect"],
   initialPacket: ["2", "initialPacket has no effect"],
   maxBufferedChunks: [1, "maxBufferedChunks has no effect"],
-  maxHttpBufferSize: [1e7, "max_payload_bytes = "],
   parser: [msgpackParser, 'parser = "msgpack"'],
   path: ["/live", 'path = "/live"'],
-  perMessageDeflate: [true, "websocket_compression = true"],
-  pingInterval: [1000, "ping_interval = "],
-  pingTimeout: [1000, "ping_timeout = "],
-  serveClient: [false, "serve_client = false"],
-  transports: [["websocket", "webtransport"], "# transports can only"],
-  upgradeTimeout: [1000, "upgrade_timeout = "],
   wsEngine: [class {}, "wsEngine has no effect"],
 };
+/** For each option: a value, and what it adds to the options of a verdict. */
+const CONNECTION_OPTIONS = {
+  allowEIO3: [true, { allow_eio3: true }],
+  allowUpgrades: [true, { allow_upgrades: true }],
+  connectTimeout: [1000, { connect_timeout_ms: 1000 }],
+  cookie: [true, { cookie: false }],
+  cors: [{ origin: "https://a.test" }, { cors: false }],
+  httpCompression: [{ level: 0 }, { http_compression: false }],
+  maxHttpBufferSize: [Infinity, { max_payload_bytes: 2 ** 53 }],
+  perMessageDeflate: [
+    { zlibDeflateOptions: { level: 3 } },
+    { websocket_compression: { threshold_bytes: 1024, level: 3 } },
+  ],
+  pingInterval: ["1000", { ping_interval_ms: 1000 }],
+  pingTimeout: [2000, { ping_timeout_ms: 2000 }],
+  transports: [["websocket", "webtransport"], { transports: ["websocket"] }],
+  upgradeTimeout: [3000, { upgrade_timeout_ms: 3000 }],
+};
+const valuesOf = (table) => Object.fromEntries(Object.entries(table).map(([name, [value]]) => [name, value]));
 const WORKING_OPTIONS = {
+  cleanupEmptyChildNamespaces: true,
+  serveClient: false,
   allowRequest: (_request, decide) => decide("no", false),
   destroyUpgrade: true,
   destroyUpgradeTimeout: 1,
@@ -63,13 +70,12 @@ test("each option works, prints its setting, or warns", async (t) => {
     ...declared("engine.io/build/server", "AttachOptions", "ServerOptions"),
     ...declared("socket.io/dist/index", "ServerOptions"),
   ];
-  assert.deepEqual(new Set(all), new Set(Object.keys({ ...WARNING_OPTIONS, ...WORKING_OPTIONS })));
-  const warned = Object.values(WARNING_OPTIONS).map(([, text]) => nextWarning(t, new RegExp(text)));
-  await scriptedServer(
-    t,
-    {},
-    Object.fromEntries(Object.entries(WARNING_OPTIONS).map(([name, [value]]) => [name, value])),
+  assert.deepEqual(
+    new Set(all),
+    new Set(Object.keys({ ...WARNING_OPTIONS, ...CONNECTION_OPTIONS, ...WORKING_OPTIONS })),
   );
+  const warned = Object.values(WARNING_OPTIONS).map(([, text]) => nextWarning(t, new RegExp(text)));
+  await scriptedServer(t, {}, valuesOf(WARNING_OPTIONS));
   await Promise.all(warned);
 
   const io = await serve(t, cluster, WORKING_OPTIONS);
@@ -77,11 +83,23 @@ test("each option works, prints its setting, or warns", async (t) => {
     await assert.rejects(connect(t, io.url, { path }), { type: "TransportError" });
 });
 
-test("an option that a method sets prints its setting too", async (t) => {
+test("a verdict has the options that the application has passed or assigned, and no others", async (t) => {
+  const { link } = await scriptedServer(t, {}, valuesOf(CONNECTION_OPTIONS));
+  const expected = Object.assign({}, ...Object.values(CONNECTION_OPTIONS).map(([, added]) => added));
+  assert.deepEqual((await verdictOf(link)).options, expected);
+
+  const plain = await scriptedServer(t, {}, { pingTimeout: undefined });
+  assert.deepEqual((await verdictOf(plain.link)).options, {});
+  plain.io.connectTimeout(45_000).engine.opts.httpCompression.threshold = 5;
+  const assigned = { connect_timeout_ms: 45_000, http_compression: { threshold_bytes: 5 } };
+  assert.deepEqual((await verdictOf(plain.link)).options, assigned);
+});
+
+test("a path that a method sets prints its setting too", async (t) => {
   const node = await scriptedNode(t);
-  const io = new Server({ flotilla: { url: node.workersUrl } }).connectTimeout(7).serveClient(false).path("/live");
+  const io = new Server({ flotilla: { url: node.workersUrl } }).path("/live");
   t.after(() => io.close());
-  await Promise.all([nextWarning(t, /"7ms"\nserve_client = false[^]*"\/live"/), node.link(), io.start()]);
+  await Promise.all([nextWarning(t, /path = "\/live"/), node.link(), io.start()]);
 });
 
 test("each member exists, and those without an effect warn", async (t) => {
@@ -109,7 +127,7 @@ test("each member exists, and those without an effect warn", async (t) => {
     ["onWebTransportSession", () => io.engine.onWebTransportSession({})],
     ["conn.send", () => socket.conn.write("2[]").send("2[]")],
     ["onconnection", () => io.connectTimeout(1).onconnection({ on() {} })],
-    ...listeners(io.engine, ["connection_error", "headers", "initial_headers"]),
+    ...listeners(io.engine, ["drain", "flush"]),
     ...listeners(socket.conn, ["data", "flush", "heartbeat", "message", "packet", "upgrading"]),
     ["io.bind", () => io.bind({ on() {}, close() {} })],
   ])
@@ -215,7 +233,6 @@ test("an application can route requests and upgrades to io.engine itself", async
   for (const transport of ["polling", "websocket"]) {
     const client = await connect(t, `http://127.0.0.1:${http.address().port}`, {
       path: "/own",
-      transports: [transport],
     });
     assert.equal(await ask(client, "transport"), transport);
   }

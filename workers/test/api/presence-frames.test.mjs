@@ -12,7 +12,7 @@ import { runJob } from "../python/push.mjs";
 const WELCOME = { presence: true };
 const NO_EVENTS = /no events until all nodes have presence.notify/g;
 const HANDSHAKE = {
-  url: "/socket.io/",
+  url: "/socket.io/?EIO=4&transport=polling",
   headers: {},
   query: {},
   address: "127.0.0.1",

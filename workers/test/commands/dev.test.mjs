@@ -84,9 +84,7 @@ test("the printed start commands make workers, which ask for the worker_timeout 
 
 test("the worker_timeout of production causes no process warning, at which a program may exit", async (t) => {
   const warnings = printedWarnings(t);
-  const cwd = folder();
-  writeFileSync(join(cwd, "settings.toml"), '[engine]\nping_timeout = "60s"\n');
-  await serve(t, {}, { node: await dev(t, cwd, "--config", "settings.toml"), pingTimeout: 60_000 });
+  await serve(t, {}, { node: await dev(t, folder()), pingTimeout: 60_000 });
   await until("the printed warning", () => warnings.some((line) => line.includes("worker_timeout")));
 });
 

@@ -172,9 +172,9 @@ describe("an application on the cluster", { concurrency: 2 }, () => {
     const trial = start(t, folder, ["node", "server.js"]);
     for (const url of [await trial.url(), `http://127.0.0.1:${trial.printed(/own port (\d+)/)}`])
       assert.equal(await ask(await connect(t, url, { path: "/live" }), "upload", "x".repeat(2e6)), 2e6);
-    assert.match(trial.output, /max_payload_bytes = 10000000/);
-    assert.doesNotMatch(trial.output, /FlotillaWarning/);
-    assert.doesNotMatch(fs.readFileSync(join(folder, "flotilla/settings.toml"), "utf8"), /^max_payload_bytes/m);
+    assert.match(trial.output, /path = "\/live"/);
+    assert.doesNotMatch(trial.output, /FlotillaWarning|max_payload_bytes/);
+    assert.doesNotMatch(fs.readFileSync(join(folder, "flotilla/settings.toml"), "utf8"), /^path = "\/live"/m);
   });
 
   test("gets its Python options and its path at the nodes", async (t) => {

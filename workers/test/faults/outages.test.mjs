@@ -104,7 +104,7 @@ test("serverSideEmitWithAck rejects only if a worker within reach gives no answe
 
 const CONNECTION = {
   id: "c",
-  url: "/",
+  url: "/socket.io/?EIO=4&transport=polling",
   headers: {},
   address: "127.0.0.1",
   port: 0,

@@ -9,7 +9,6 @@ import { connect as connectTcp } from "node:net";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { Server } from "@flotilla/socket.io";
-import { differingSettings } from "../lib/differing-settings.mjs";
 import { ask, connect, next, open } from "../lib/clients.mjs";
 import { Cluster, FLOTILLA, path, startCluster, until, within } from "../lib/cluster.mjs";
 import { connected, nextWarning, serve as serveAny } from "../lib/servers.mjs";
@@ -204,36 +203,16 @@ test("a function in cors also decides at the nodes, on every transport", async (
   }
 });
 
-test("a function in cors decides although the handshake has passed without it", async (t) => {
-  const io = await serve(t);
-  io.engine.opts.cors = { origin: (_origin, decide) => decide(new Error("no")) };
-  const client = open(t, node.url, { extraHeaders: { origin: "http://bad.test" } });
-  const first = new Promise((resolve) => {
-    client.on("connect", () => resolve("a socket"));
-    client.io.on("close", resolve);
-  });
-  assert.equal(await within("the outcome", first), "transport close");
-});
-
 test("options that differ are refused with TOML, and a node with this TOML agrees with them", async (t) => {
   const options = {
     path: "/live/",
-    cors: { origin: ["https://a.test", /\.b\.test$/i], methods: "GET,POST", credentials: true, maxAge: 60 },
-    cookie: { name: "route", sameSite: true },
-    httpCompression: { threshold: 2048 },
-    perMessageDeflate: { threshold: 512, zlibDeflateOptions: { level: 3 } },
-    transports: ["websocket"],
-    pingInterval: 10_000,
-    pingTimeout: 20_000,
     maxHttpBufferSize: 1e7,
-    allowEIO3: true,
-    serveClient: false,
     connectionStateRecovery: { maxDisconnectionDuration: 30_000, skipMiddlewares: false },
   };
   const unwritten = { "engine.path": undefined };
   const { message } = await serveAny(t, await startCluster(t, 1, unwritten), options).catch((error) => error);
-  assert.match(message, /lacks the settings.*path, cors, transports, maxHttpBufferSize, allowEIO3, connectionState/);
-  assert.doesNotMatch(message, /ping_timeout/);
+  assert.match(message, /lacks the settings.*path, connectionStateRecovery/);
+  assert.doesNotMatch(message, /max_payload_bytes/);
   const file = join(cluster.directory, "pasted.toml");
   writeFileSync(file, message.slice(message.indexOf("\n")));
   const program = join(cluster.directory, "with-pasted-settings");
@@ -241,28 +220,11 @@ test("options that differ are refused with TOML, and a node with this TOML agree
   const pasted = new Cluster([program]);
   t.after(() => pasted.stop());
   await pasted.start(1, unwritten);
-  const [second] = await Promise.all([
-    warning(t, /settings of all nodes/),
-    serveAny(t, pasted, { ...options, upgradeTimeout: 1234 }),
-  ]);
-  assert.equal(second.slice(second.indexOf("\n")).trim(), '[engine]\nupgrade_timeout = "1234ms"');
-});
-
-test("options in another form than the node's settings, or at their defaults, are not mentioned", () => {
-  const settings = { "engine.cors": { origin: ["https://a.test"], max_age: null }, "engine.cookie": {} };
-  const options = {
-    cors: { origin: "https://a.test" },
-    cookie: true,
-    httpCompression: {},
-    transports: ["websocket", "polling"],
-  };
-  assert.equal(differingSettings(options, ["/"], settings), "");
-  assert.match(differingSettings({ cors: { origin() {} } }, ["/"], settings), /^# cors is a function/m);
+  await connected(t, await serveAny(t, pasted, options), pasted.nodes[0].url, { path: "/live" });
 });
 
 test("compress(false) reaches WebSockets, also through the application's port", async (t) => {
-  const compressing = await startCluster(t, 1, { "engine.websocket_compression": true });
-  const io = await serveAny(t, compressing, { perMessageDeflate: true });
+  const io = await serve(t, { perMessageDeflate: true });
   const [client, socket] = await connected(t, io, io.url);
   const stream = client.io.engine.transport.ws._socket;
   const text = "so it goes, ".repeat(500);
@@ -330,7 +292,7 @@ test("another worker sees what middleware wrote into the handshake, and socket.d
 });
 
 test("a dynamic namespace that a worker has only been asked about is removed", async (t) => {
-  const asked = await startCluster(t, 1, { "socketio.cleanup_empty_child_namespaces": true });
+  const asked = await startCluster(t, 1);
   const io = await serveAny(t, asked, { cleanupEmptyChildNamespaces: true });
   const checking = new Promise((resolve) => io.of((_name, _auth, decide) => resolve(decide)));
   const main = await connect(t, asked.nodes[0].url);

@@ -44,6 +44,12 @@ export async function scriptedServer(t, welcome, { flotilla, ...options } = {}) 
   return { io, link, relink };
 }
 
+/** Asks the worker about a WebSocket handshake, as a node does. `details` replace those of the frame `request`. */
+export async function verdictOf(link, details) {
+  link.send(["request", 1, { ...CONNECTION, id: "r1", method: "GET", origin_allowed: false, ...details }]);
+  return (await link.take("verdict"))[2];
+}
+
 /** Resolves to the application's socket, once the worker has accepted it. */
 export async function admit(io, link, s, options) {
   io.of(options?.namespace ?? "/").once("connection", (socket) => socket.on("anything", () => {}));

@@ -14,7 +14,14 @@ import { Cluster, path, until, within } from "../lib/cluster.mjs";
 import { WELCOME as SCRIPTED_WELCOME, scriptedNode } from "../lib/scripted.mjs";
 import { nextWarning } from "../lib/servers.mjs";
 
-const CONNECTION = { url: "/", headers: {}, address: "127.0.0.1", secure: false, remote: false, protocol: 4 };
+const CONNECTION = {
+  url: "/socket.io/?EIO=4&transport=polling",
+  headers: {},
+  address: "127.0.0.1",
+  secure: false,
+  remote: false,
+  protocol: 4,
+};
 const WELCOME = { max_data_bytes: 1000, link: "first" };
 
 /** A connected socket that no handler has seen. */
@@ -180,7 +187,7 @@ test("a worker that has lost its link while it was blocked says so", async (t) =
 
 test("a raised pingTimeout prints gateway.worker_timeout, unless that is long enough", () => {
   const printed = (pingTimeout, timeout) =>
-    differingSettings({ pingTimeout }, [], { "engine.ping_timeout": pingTimeout, "gateway.worker_timeout": timeout });
+    differingSettings({ pingTimeout }, [], { "gateway.worker_timeout": timeout });
   assert.equal(printed(120_000, 20_000), '[gateway]\nworker_timeout = "145000ms"');
   assert.equal(printed(2 ** 31, 20_000), '[gateway]\nworker_timeout = "86400000ms"');
   assert.deepEqual([printed(120_000, 145_000), printed(2 ** 31, 86_400_000), printed(20_000, 5000)], ["", "", ""]);

@@ -8,8 +8,8 @@ import { promisify } from "node:util";
 import { Server } from "@flotilla/socket.io";
 import session from "express-session";
 import { next } from "../lib/clients.mjs";
-import { startCluster, until } from "../lib/cluster.mjs";
-import { connected, nextWarning, serve } from "../lib/servers.mjs";
+import { startCluster } from "../lib/cluster.mjs";
+import { connected, serve } from "../lib/servers.mjs";
 
 const BALANCED = { "x-forwarded-for": "203.0.113.9", "x-forwarded-proto": "https" };
 
@@ -105,7 +105,7 @@ test("the request has the fields of the official server's, and the client's port
     await connected(t, official, `http://127.0.0.1:${http.address().port}`, options);
     const [client, { request }] = await connected(t, io, cluster.nodes[0].url, options);
     assert.deepEqual(fieldsOf(request), expected);
-    assert.ok(!("server" in structuredClone(request.socket)), "a log of the request would show the server's keys");
+    assert.ok(!Object.keys(request.socket).includes("server"), "a log of the request would show the server's keys");
     if (transport === "polling") continue;
     const { localPort } = client.io.engine.transport.ws._socket;
     assert.deepEqual([request.socket.remotePort, checked.at(-1)], [localPort, localPort]);
@@ -130,38 +130,32 @@ test("the end of a handshake's response", async (t) => {
   const cluster = await startCluster(t, 1);
   const [{ url }] = cluster.nodes;
 
-  await t.test("saves a guest's session once, and not again at a handover", async (t) => {
+  await t.test("saves a guest's session, whose cookie the client gets", async (t) => {
     const store = new session.MemoryStore();
-    const first = await serve(t, cluster);
-    const statuses = useSession(first, store);
-    const [[client, { request }]] = await Promise.all([
-      connected(t, first, url),
-      nextWarning(t, /Cookies are not sent/),
-    ]);
-    await promisify(request.session.reload).call(request.session);
-    const second = await serve(t, cluster);
-    const later = useSession(second, store);
-    await first.close();
-    await until("the handover", () => second.sockets.sockets.has(client.id));
-    assert.deepEqual([statuses, later, await countSessions(store)], [[200], [], 1]);
+    const io = await serve(t, cluster);
+    const statuses = useSession(io, store);
+    for (const [index, target] of [url, io.url].entries()) {
+      const [client, { request }] = await connected(t, io, target, { transports: ["polling"], withCredentials: true });
+      await promisify(request.session.reload).call(request.session);
+      const cookies = new Map(client.io.engine._cookieJar.cookies);
+      assert.ok(decodeURIComponent(cookies.get("connect.sid").value).includes(request.sessionID));
+      assert.deepEqual([statuses.splice(0), await countSessions(store)], [[200], index + 1]);
+    }
   });
 
   await t.test("comes with a refusal, too", async (t) => {
     const io = await serve(t, cluster);
     const statuses = useSession(io);
     io.engine.use((_request, response) => response.writeHead(403).end());
-    await assert.rejects(connected(t, io, url), /Bad request/);
+    await assert.rejects(connected(t, io, url, { transports: ["polling"] }), { description: 403 });
     assert.deepEqual(statuses, [403]);
   });
 
-  for (const [fault, set, warning] of [
-    ["never answers", () => {}, /has not ended its response after 2000 ms/],
-    ["fails", (_id, _session, done) => done(new Error("the store is down")), /the store is down/],
-  ]) {
-    await t.test(`admits the client with a warning if the store ${fault}`, async (t) => {
-      const io = await serve(t, cluster);
-      useSession(io, Object.assign(new session.MemoryStore(), { set }));
-      await Promise.all([connected(t, io, url), nextWarning(t, warning)]);
-    });
-  }
+  await t.test("admits the client although the store fails, as on the official server", async (t) => {
+    const io = await serve(t, cluster);
+    const set = t.mock.fn((_id, _session, done) => done(new Error("the store is down")));
+    useSession(io, Object.assign(new session.MemoryStore(), { set }));
+    await connected(t, io, url, { transports: ["polling"] });
+    assert.equal(set.mock.callCount(), 1);
+  });
 });

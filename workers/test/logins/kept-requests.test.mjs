@@ -1,9 +1,8 @@
-// Handlers see what `allowRequest` has put on the request, because the worker that ran it gets the connection.
-// Any other worker runs the check again. If that refuses, the client repeats its handshake.
+// Handlers see the request that the application has admitted, because the worker that ran its checks gets the connection.
+// Any other worker runs the checks again. If they refuse, the client repeats its handshake.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { WebSocket } from "ws";
 import { KeptRequests } from "../../node/lib/kept-requests.js";
 import { ask, connect, next, open } from "../lib/clients.mjs";
 import { PASSES_HANDSHAKES, startCluster, until, untilWorkers } from "../lib/cluster.mjs";
@@ -11,11 +10,10 @@ import { untilConnected } from "../lib/connect.mjs";
 import { printedWarnings } from "../lib/printed-warnings.mjs";
 import { rawClient } from "../lib/raw-client.mjs";
 import { rawWorker } from "../lib/raw-worker.mjs";
-import { connectFrame, scriptedServer, sync } from "../lib/scripted-server.mjs";
+import { connectFrame, scriptedServer, sync, verdictOf } from "../lib/scripted-server.mjs";
 import { serve } from "../lib/servers.mjs";
 import { slowClient } from "../lib/slow-client.mjs";
 
-const REQUEST = { url: "/?user=ann", headers: {}, address: "127.0.0.1" };
 const RECONNECTING = { reconnection: true, reconnectionDelay: 10, reconnectionDelayMax: 50 };
 
 /** `beforeVerdict` can delay the check. */
@@ -32,8 +30,8 @@ async function serveLogins(t, cluster, node, beforeVerdict, flotilla) {
 
 /** Resolves to the socket of a handshake whose request the worker keeps. */
 async function keptSocket({ io, link }) {
-  link.send(["request", 1, { ...REQUEST, id: "r1" }]);
-  assert.deepEqual(await link.take("verdict"), ["verdict", 1, { keeps_request: true }]);
+  const verdict = await verdictOf(link, { url: "/socket.io/?EIO=4&transport=websocket&user=ann" });
+  assert.equal(verdict.keeps_request, true);
   const frame = connectFrame(1);
   frame[7].request_id = "r1";
   link.send(frame);
@@ -103,46 +101,33 @@ test("with placement by key, and after a seamless handover, the serving worker h
   assert.deepEqual(await names(), users);
 });
 
-test("another worker serves the connection if the check has set no values", async (t) => {
-  const cluster = await startCluster(t, 1);
-  const allowRequest = t.mock.fn((_request, decide) => decide(null, true));
-  const first = await serve(t, cluster, { allowRequest });
-  const client = await rawClient(t, cluster.nodes[0].url);
-  await serve(t, cluster, { allowRequest });
-  await first.close();
-  client.send("connect", "/", {});
-  await client.first("connect", "/");
-  assert.equal(allowRequest.mock.callCount(), 1);
-});
-
-test("a connection closes before any middleware if the second check refuses", async (t) => {
+test("a connection closes before the middleware of Socket.IO if the second check refuses", async (t) => {
   const warnings = printedWarnings(t);
-  for (const [expected, handover, socket, placement, details] of [
-    ["close", "seamless", { stage: 0 }],
-    ["close", "seamless", { stage: 2, check: "optional" }],
-    ["close", "seamless", { stage: 1 }],
-    ["close", "seamless", { stage: 2 }, "query"],
-    ["close", "reconnect", { stage: 1 }],
-    ["close", "reconnect", { stage: 0 }, "single"],
-    // The first check has set no values.
-    ["accept", "reconnect", { stage: 0 }, null, { request_id: undefined }],
-    ["close", "reconnect", { stage: 0 }, "query"],
+  for (const [handover, socket, placement, details] of [
+    ["seamless", { stage: 0 }],
+    ["seamless", { stage: 2, check: "optional" }],
+    ["seamless", { stage: 1 }],
+    ["seamless", { stage: 2 }, "query"],
+    ["reconnect", { stage: 1 }],
+    ["reconnect", { stage: 0 }, "single"],
+    ["reconnect", { stage: 0 }, null, { request_id: undefined }],
+    ["reconnect", { stage: 0 }, "query"],
   ]) {
     assert.deepEqual(warnings, []);
     const allowRequest = (_request, decide) => decide("the ticket is used up", false);
     const { io, link } = await scriptedServer(t, { placement }, { allowRequest, flotilla: { handover } });
-    const middleware = t.mock.fn((_request, _response, proceed) => proceed());
-    io.engine.use(middleware);
+    const middleware = t.mock.fn((_socket, proceed) => proceed());
+    io.use(middleware);
     const frame = connectFrame(1, socket);
     Object.assign(frame[7], { request_id: "r1" }, details);
     link.send(frame);
     const [kind] = await until("a verdict", () => link.frames.find(([kind]) => ["accept", "close"].includes(kind)));
     const message = JSON.stringify([handover, socket, placement, details]);
-    assert.deepEqual([kind, middleware.mock.callCount()], [expected, expected === "close" ? 0 : 1], message);
+    assert.deepEqual([kind, middleware.mock.callCount()], ["close", 0], message);
     link.send(["closed", 1, "transport close"]);
     await io.close();
   }
-  assert.match(String(warnings), /allowRequest has refused .* second run/);
+  assert.match(String(warnings), /has refused it in the worker that serves it/);
 });
 
 test("all namespaces of a connection share one check, which the engine's middleware does not see", async (t) => {
@@ -208,73 +193,44 @@ test("a socket that is closed before its connection handlers does not recover", 
   assert.deepEqual([recovered, request.user], [false, "ann"]);
 });
 
-test("a handshake from before the first worker is checked once for all its namespaces", async (t) => {
+test("a client from before the first worker is checked once for all its namespaces", async (t) => {
   const cluster = await startCluster(t, 1, PASSES_HANDSHAKES);
-  const client = open(t, cluster.nodes[0].url, { query: { user: "ann" } });
+  const client = open(t, cluster.nodes[0].url, { ...RECONNECTING, query: { user: "ann" } });
   await next(client.io, "open");
   let checks = 0;
   const io = await serveLogins(t, cluster, undefined, () => (checks += 1));
-  assert.equal(await ask(client, "who"), "ann");
+  assert.equal(await ask(await untilConnected(client), "who"), "ann");
   const other = client.io.socket("/other");
   t.after(() => other.close());
   const socket = await next(io.of("/other"), "connection");
   assert.deepEqual([socket.request.user.name(), checks], ["ann", 1]);
 });
 
-test("each kind of change keeps the request, and reads do not", async (t) => {
-  const checkWith = (change) =>
-    scriptedServer(
-      t,
-      {},
-      {
-        allowRequest(request, decide) {
-          change(request);
-          decide(null, true);
-        },
-      },
-    );
-  for (const change of [
-    (request) => (request[Symbol("user")] = 1),
-    (request) => Object.defineProperty(request, "user", { get: () => 1 }),
-    (request) => (request.headers["x-user"] = "ann"),
-    (request) => (request._query.user = "bob"),
-    (request) => (request.socket.user = "ann"),
-  ]) {
-    let checked;
-    const server = await checkWith((request) => change((checked = request)));
-    const { request } = await keptSocket(server);
-    assert.equal(request, checked);
-    request.socket.destroy();
-    await server.link.take("close");
-  }
-  const { link } = await checkWith((request) => [request.headers.cookie, request.socket.address()]);
-  link.send(["request", 1, { ...REQUEST, id: "r1" }]);
-  assert.deepEqual(await link.take("verdict"), ["verdict", 1, null]);
-});
-
-test("middleware of the engine does not see the check's values, and its own stay", async (t) => {
-  const allowRequest = (request, decide) => decide(null, Boolean(Object.assign(request, { user: "ann", session: 1 })));
-  const server = await scriptedServer(t, {}, { allowRequest });
-  server.io.engine.use((request, _response, proceed) => proceed(void (request.session ??= 2)));
+test("handlers get the request that the middleware and allowRequest have seen, and can close its connection", async (t) => {
+  const seen = [];
+  const server = await scriptedServer(t, {}, { allowRequest: (request, decide) => decide(null, seen.push(request)) });
+  server.io.engine.use((request, _response, proceed) => proceed(void seen.push(request)));
   const { request } = await keptSocket(server);
-  assert.deepEqual([request.user, request.session], ["ann", 2]);
+  assert.deepEqual(
+    seen.map((each) => each === request),
+    [true, true],
+  );
+  request.socket.destroy();
+  await server.link.take("close");
 });
 
-for (const hasMiddleware of [false, true]) {
-  test(`a kept request has all values of a repeated parameter, middleware: ${hasMiddleware}`, async (t) => {
-    const cluster = await startCluster(t, 1);
-    const allowRequest = (request, decide) => decide(null, Boolean((request._query.edited = "z")));
-    const io = await serve(t, cluster, { allowRequest });
-    if (hasMiddleware) io.engine.use((_request, _response, proceed) => proceed());
-    const connection = next(io, "connection");
-    const url = `${cluster.nodes[0].url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket`;
-    const client = new WebSocket(`${url}&room=a&room=b&edited=x&edited=y`);
-    t.after(() => client.terminate());
-    client.once("message", () => client.send("40"));
-    const { room, edited } = (await connection).handshake.query;
-    assert.deepEqual([room, edited], [["a", "b"], "z"]);
-  });
-}
+test("a WebSocket that the application closes after the verdict gets no socket", async (t) => {
+  const { io, link } = await scriptedServer(t);
+  const streams = [];
+  io.engine.use(({ socket }, _response, proceed) => proceed(void streams.push(socket)));
+  await verdictOf(link);
+  streams[0].destroy();
+  const frame = connectFrame(1, { stage: 0 });
+  frame[7].request_id = "r1";
+  link.send(frame);
+  await link.take("close");
+  assert.deepEqual([streams.length, io.sockets.sockets.size], [1, 0]);
+});
 
 test("kept requests are bounded in number and time", () => {
   const requests = new KeptRequests();
@@ -287,17 +243,19 @@ test("kept requests are bounded in number and time", () => {
   assert.equal(requests.take(10_000), undefined);
 });
 
-test("a request outlasts a long socketio.connect_timeout", async (t) => {
-  const { io } = await scriptedServer(
-    t,
-    { settings: { "socketio.connect_timeout": 300_000 } },
-    { connectTimeout: 300_000 },
-  );
-  const { keptRequests } = io.engine;
-  keptRequests.keep("r1", {});
-  keptRequests.expire(performance.now() + 300_000);
-  assert.ok(keptRequests.take("r1"));
-});
+for (const [source, settings, connectTimeout] of [
+  ["setting", { "socketio.connect_timeout": 300_000 }, undefined],
+  ["option", {}, 300_000],
+]) {
+  test(`a request outlasts a long connect timeout of the ${source}`, async (t) => {
+    const keep = t.mock.method(KeptRequests.prototype, "keep");
+    const { link } = await scriptedServer(t, { settings }, { connectTimeout });
+    await verdictOf(link);
+    const keptRequests = keep.mock.calls[0].this;
+    keptRequests.expire(performance.now() + 300_000);
+    assert.ok(keptRequests.take("r1"));
+  });
+}
 
 test("middleware sees the client's input, and handlers see the check's edits of it", async (t) => {
   function allowRequest(request, decide) {

@@ -185,7 +185,7 @@ async function startWorker(t, site, { file, env }, generation) {
 
 /** A client gets broadcasts until the next worker refuses it. It must not recover its socket then. */
 async function handOver(t, site, application) {
-  const runsAgain = (refusal) => !["allowRequest", "the node's origin", "token"].includes(refusal);
+  const runsAgain = (refusal) => !["the node's origin", "token"].includes(refusal);
   const visits = ["none", ...application.refusals].filter(runsAgain).map((refusal) => new Visit(t, site, refusal));
   for (const visit of visits) {
     visit.generation = 2;

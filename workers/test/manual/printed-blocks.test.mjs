@@ -66,9 +66,8 @@ for (const page of readdirSync(path("../docs"), { recursive: true }).filter((nam
 
 test("the block of a Node.js worker, for a node with and without recovery", () => {
   const options = {
-    cors: { origin: "https://a.test" },
     path: "/live",
-    pingInterval: 1000,
+    addTrailingSlash: false,
     connectionStateRecovery: { maxDisconnectionDuration: 5000, skipMiddlewares: true },
   };
   const recovery = { max_age: 120_000, skip_middlewares: false };

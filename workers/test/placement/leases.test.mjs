@@ -11,7 +11,15 @@ import { again } from "../lib/until.mjs";
 
 const EPOCH = 2 ** 53 - 1;
 const CONNECTION = { id: "c", protocol: 4, transport: "websocket", address: "127.0.0.1", secure: false, issued: 0 };
-const DETAILS = { ...CONNECTION, port: 0, url: "/socket.io/", headers: {}, query: {}, remote: true, epoch: EPOCH };
+const DETAILS = {
+  ...CONNECTION,
+  port: 0,
+  url: "/socket.io/?EIO=4&transport=polling",
+  headers: {},
+  query: {},
+  remote: true,
+  epoch: EPOCH,
+};
 const WELCOME = { placement: "query", max_message_bytes: 2 ** 24 };
 
 const lease = (ms) => ["lease", ms, null, null];

@@ -21,7 +21,15 @@ const OPENSSL = "req -x509 -newkey ed25519 -nodes -subj /CN=shop.example -keyout
 const PEM = execFileSync("openssl", OPENSSL.split(" "), { stdio: "pipe" });
 const lease = (isActive) => ["lease", 600_000, isActive, isActive ? 1 : null];
 const CONNECTION = { id: "c", protocol: 4, transport: "websocket", address: "127.0.0.1", secure: false, issued: 0 };
-const DETAILS = { ...CONNECTION, port: 0, url: "/socket.io/", headers: {}, query: {}, remote: true, epoch: 1 };
+const DETAILS = {
+  ...CONNECTION,
+  port: 0,
+  url: "/socket.io/?EIO=4&transport=polling",
+  headers: {},
+  query: {},
+  remote: true,
+  epoch: 1,
+};
 
 /** Resolves to `server` with its `url`, and with the connections that it has `accepted`. */
 async function listen(t, server, scheme = "http") {

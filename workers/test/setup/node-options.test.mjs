@@ -1,14 +1,15 @@
-// A Node.js worker gets the options that change a result, or it does not start.
+// A Node.js worker does not start unless the nodes have its path, its parser and its recovery.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Server } from "@flotilla/socket.io";
+import * as parser from "socket.io-parser";
 import { Process, path, until, within } from "../lib/cluster.mjs";
 import { scriptedNode } from "../lib/scripted.mjs";
 import { nextWarning } from "../lib/servers.mjs";
 
-const LARGE = { maxHttpBufferSize: 1e7, pingInterval: 1000 };
-const BLOCK = '[engine]\nmax_payload_bytes = 10000000\nping_interval = "1000ms"';
+const LIVE = { path: "/live", addTrailingSlash: false, maxHttpBufferSize: 1e7 };
+const BLOCK = '[engine]\npath = "/live"\nadd_trailing_slash = false';
 const RECOVERY = { max_age: 120_000, skip_middlewares: false };
 
 /** Starts a server, and sends it the frame `settings`. `output()` has all that the worker has printed or warned. */
@@ -36,13 +37,8 @@ async function accepted(...args) {
 
 for (const [option, value, line] of [
   ["addTrailingSlash", false, "add_trailing_slash = false"],
-  ["allowEIO3", true, "allow_eio3 = true"],
-  ["allowUpgrades", false, "allow_upgrades = false"],
   ["connectionStateRecovery", { skipMiddlewares: true }, "[recovery]"],
-  ["cors", { origin: "*" }, 'cors = { origin = "*" }'],
-  ["maxHttpBufferSize", 1e4, "max_payload_bytes = 10000"],
   ["path", "/live/", 'path = "/live"'],
-  ["transports", ["websocket"], 'transports = ["websocket"]'],
 ]) {
   test(`a worker does not start without the setting for ${option}`, async (t) => {
     const { link, started } = await offer(t, { [option]: value });
@@ -53,7 +49,7 @@ for (const [option, value, line] of [
 
 test("the process exits with the whole block, although it listens for unhandled rejections", async (t) => {
   const node = await scriptedNode(t);
-  const code = `process.on("unhandledRejection", () => {}); require("@flotilla/socket.io")(0, ${JSON.stringify(LARGE)})`;
+  const code = `process.on("unhandledRejection", () => {}); require("@flotilla/socket.io")(0, ${JSON.stringify(LIVE)})`;
   const app = new Process(process.execPath, ["-e", code], { FLOTILLA_URL: node.workersUrl }, { cwd: path("") });
   t.after(() => app.stop("SIGKILL"));
   await node.offerSettings();
@@ -68,39 +64,64 @@ test("a dynamic namespace needs the recovery of all namespaces", async (t) => {
   await assert.rejects(started, /\n\[recovery\]\n/);
 });
 
-test("a written setting wins, with one line that is no warning", async (t) => {
-  const written = ["engine.max_payload_bytes", "engine.ping_interval", "engine.cors", "recovery"];
-  const options = { ...LARGE, cors: { origin() {} }, connectionStateRecovery: { skipMiddlewares: true } };
+test("a written path and written values of recovery win, with one line that is no warning", async (t) => {
+  const written = ["engine.path", "engine.max_payload_bytes", "recovery"];
+  const connectionStateRecovery = { maxDisconnectionDuration: 5000, skipMiddlewares: true };
+  const options = { path: "/live", maxHttpBufferSize: 1e7, connectionStateRecovery };
   const output = await accepted(t, options, { written, settings: { recovery: RECOVERY } });
-  assert.match(output, /^Flotilla: .*replace these options.*: maxHttpBufferSize, pingInterval, skipMiddlewares$/m);
+  assert.match(output, /^Flotilla: .*replace these options.*: path, connectionStateRecovery, skipMiddlewares$/m);
   assert.doesNotMatch(output, /Warning/);
 });
 
-test("pings, and an option that no setting can express, only warn", async (t) => {
-  const output = await accepted(t, { pingInterval: 1000, cors: { origin() {} } });
-  assert.match(output, /FlotillaWarning[^]*ping_interval = "1000ms"\n# cors is a function/);
+for (const trial of [false, true]) {
+  for (const [option, value, key, setting] of [
+    ["parser", parser, "socketio.parser", "msgpack"],
+    ["connectionStateRecovery", {}, "recovery", false],
+  ]) {
+    test(`a written setting that contradicts ${option} stops the worker, in a trial: ${trial}`, async (t) => {
+      const { started } = await offer(t, { [option]: value }, { trial, written: [key], settings: { [key]: setting } });
+      await assert.rejects(started, ({ message }) => message.includes(`: ${option}.`));
+    });
+  }
+}
+
+test("the options that a handshake carries need no setting, and cause no output", async (t) => {
+  const options = {
+    allowEIO3: true,
+    allowUpgrades: false,
+    cleanupEmptyChildNamespaces: true,
+    connectTimeout: 1000,
+    cookie: { expires: new Date() },
+    cors: { origin() {} },
+    maxHttpBufferSize: 1e7,
+    pingInterval: 1000,
+    serveClient: false,
+    transports: ["websocket"],
+  };
+  const output = await accepted(t, options, { written: ["engine.max_payload_bytes"] });
+  assert.doesNotMatch(output, /Warning|settings/);
 });
 
 test("a worker that a node has welcomed only warns of differences, and asks no later node", async (t) => {
   const node = await scriptedNode(t);
-  const io = new Server({ ...LARGE, flotilla: { url: node.workersUrl, drainTimeout: 0 } });
+  const io = new Server({ ...LIVE, flotilla: { url: node.workersUrl, drainTimeout: 0 } });
   t.after(() => io.close());
-  const [first] = await Promise.all([node.link(), io.start(), nextWarning(t, /max_payload_bytes/)]);
+  const [first] = await Promise.all([node.link(), io.start(), nextWarning(t, /add_trailing_slash/)]);
   first.ws.terminate();
   const second = await node.link();
   assert.deepEqual([first.hello.checks_settings, second.hello.checks_settings], [true, undefined]);
 });
 
 test("in a trial, the worker sends the same block before and after the nodes restart, without a warning", async (t) => {
-  const options = { ...LARGE, pingTimeout: 60_000, cors: { origin: "*" } };
-  const frame = { trial: true, written: ["engine.cors"], settings: { "gateway.worker_timeout": 20_000 } };
-  const expected = ["options", `${BLOCK}\nping_timeout = "60000ms"`];
+  const options = { ...LIVE, pingInterval: 1000, pingTimeout: 60_000 };
+  const frame = { trial: true, settings: { "gateway.worker_timeout": 20_000 } };
+  const expected = ["options", BLOCK];
   const { node, link, started, output } = await offer(t, options, frame);
   assert.deepEqual(await link.take("options"), expected);
   link.ws.close(1013);
 
-  const applied = { "engine.max_payload_bytes": 1e7, "engine.ping_interval": 1000, "engine.ping_timeout": 60_000 };
-  const next = await node.offerSettings({ ...frame, settings: { ...frame.settings, ...applied } });
+  const settings = { ...frame.settings, "engine.add_trailing_slash": false };
+  const next = await node.offerSettings({ ...frame, path: "/live", settings });
   assert.deepEqual(await next.take("options"), expected);
   next.welcome();
   await started;
