@@ -41,11 +41,11 @@ const ENGINE_OPTIONS = [
 /**
  * Returns the options that the application has passed or has changed since. The node's settings apply to the others.
  * @param {import("./worker").Worker} worker
+ * @param {Table} parserLimits those of the application's decoder
  * @returns {Table}
  */
-function connectionOptions({ engine, givenOptions, server }) {
-  /** @type {Table} */
-  const options = {};
+function connectionOptions({ engine, givenOptions, server }, parserLimits) {
+  const options = { ...parserLimits };
   for (const [option, key, convert] of ENGINE_OPTIONS) {
     const value = engine.opts[option];
     if (value === undefined || value === null) continue;

@@ -253,7 +253,9 @@ class Connection extends EventEmitter {
   /** @type {HeldFrames | undefined} */
   heldFrames;
   #dispatcher;
-  /** @type {boolean | Promise<boolean>} whether the application's HTTP stack admits the request in this worker */
+  /** Runs at the first CONNECT, so a connection that this worker only closes does not reach the application. */
+  #admit;
+  /** @type {boolean | Promise<boolean> | undefined} whether the application's HTTP stack admits the request */
   #admission;
   #isNew;
   #isAnnounced = false;
@@ -278,9 +280,9 @@ class Connection extends EventEmitter {
     this.remoteAddress = details.address;
     /** @type {Transport} */
     this.transport = new Transport(this, details.transport);
-    const { request, admission } = dispatcher.worker.verdicts.requestOf(details, dispatcher.localEnd);
+    const { request, admit } = dispatcher.worker.verdicts.requestOf(details, dispatcher.localEnd);
     this.request = request;
-    this.#admission = admission;
+    this.#admit = admit;
     this.#isNew = isNew;
     engine.clients[this.id] = this;
     engine.clientsCount += 1;
@@ -292,7 +294,7 @@ class Connection extends EventEmitter {
    * @param {object} auth
    */
   async connect(handle, auth) {
-    const isAdmitted = await this.#admission;
+    const isAdmitted = await (this.#admission ??= this.#admit());
     const disconnect = unfinishedDisconnect(handle.id);
     if (disconnect) await disconnect;
     if (!isAdmitted) {

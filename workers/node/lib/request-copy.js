@@ -107,6 +107,7 @@ class RequestCopy {
 
   #emitRequest() {
     const response = (this.#response = new ServerResponse(this.request));
+    response.sendDate = false;
     response.assignSocket(/** @type {any} */ (this.#stream));
     response.on("finish", () => {
       this.#settle();

@@ -5,6 +5,7 @@ const { randomUUID } = require("node:crypto");
 const { reportException } = require("./attempts");
 const { connectionOptions } = require("./connection-options");
 const { KeptRequests } = require("./kept-requests");
+const { parserLimits } = require("./parsers");
 const { RequestCopy } = require("./request-copy");
 const { printOnce } = require("./warnings");
 
@@ -32,6 +33,8 @@ class Verdicts {
   connectTimeoutMs;
   /** @type {Map<string, OwnPortRequest>} by token */
   #ownPortRequests = new Map();
+  /** @type {ReturnType<typeof parserLimits> | undefined} */
+  #parserLimits;
   #worker;
 
   /** @param {import("./worker").Worker} worker */
@@ -60,7 +63,7 @@ class Verdicts {
   async answer(question, local) {
     const isOldNode = (this.hasOldNode = question.origin_allowed === undefined);
     const { request, ...outcome } = await this.#decide(question, local);
-    const options = connectionOptions(this.#worker);
+    const options = connectionOptions(this.#worker, (this.#parserLimits ??= parserLimits(this.#worker.givenOptions.parser)));
     if (isOldNode && Object.keys(options).length > 0) printOnce("old node", OLD_NODE);
     const { isAdmitted, status, headers, body, forbidden } = outcome;
     if (isAdmitted) {
@@ -103,18 +106,18 @@ class Verdicts {
   }
 
   /**
-   * Returns the request that this worker has admitted for a connection. If it has none, the application decides again
-   * on the stored request, and that response is discarded.
+   * Returns the request that this worker has admitted for a connection. If it has none, `admit` lets the application
+   * decide again on the stored request, and discards the response.
    * @param {ConnectionDetails} details
    * @param {LocalEnd} local
-   * @returns {{ request: IncomingMessage, admission: boolean | Promise<boolean> }}
+   * @returns {{ request: IncomingMessage, admit(): boolean | Promise<boolean> }}
    */
   requestOf(details, local) {
     const kept = details.request_id === undefined ? undefined : this.keptRequests.take(details.request_id);
     // A listener for `upgrade` can close a WebSocket that the engine has already accepted.
-    if (kept) return { request: kept, admission: !(/** @type {any} */ (kept).upgrade && kept.socket.destroyed) };
+    if (kept) return { request: kept, admit: () => !(/** @type {any} */ (kept).upgrade && kept.socket.destroyed) };
     const copy = new RequestCopy(details, local, this.#worker.engine);
-    return { request: copy.request, admission: copy.run().then(({ isAdmitted }) => isAdmitted) };
+    return { request: copy.request, admit: async () => (await copy.run()).isAdmitted };
   }
 }
 

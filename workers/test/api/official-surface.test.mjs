@@ -233,6 +233,7 @@ test("an application can route requests and upgrades to io.engine itself", async
   for (const transport of ["polling", "websocket"]) {
     const client = await connect(t, `http://127.0.0.1:${http.address().port}`, {
       path: "/own",
+      transports: [transport],
     });
     assert.equal(await ask(client, "transport"), transport);
   }

@@ -9,7 +9,7 @@ import { connect as connectTcp } from "node:net";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { Server } from "@flotilla/socket.io";
-import { ask, connect, next, open } from "../lib/clients.mjs";
+import { ask, connect, next } from "../lib/clients.mjs";
 import { Cluster, FLOTILLA, path, startCluster, until, within } from "../lib/cluster.mjs";
 import { connected, nextWarning, serve as serveAny } from "../lib/servers.mjs";
 

@@ -18,8 +18,7 @@ const proxyHeaders = (headers) =>
 
 test("forwarding headers", async (t) => {
   const cluster = await startCluster(t, 3, { "engine.trust_proxy": '["127.0.0.1"]' });
-  const checked = [];
-  const allowRequest = ({ headers }, decide) => decide(null, checked.push(proxyHeaders(headers)) > 0);
+  const allowRequest = (request, decide) => decide(null, (request.checked = proxyHeaders(request.headers)));
   const [node, other] = cluster.nodes;
 
   for (const clientUrl of [undefined, other.url]) {
@@ -32,8 +31,8 @@ test("forwarding headers", async (t) => {
             "flotilla-proxy": "guess",
             "flotilla-original-x-forwarded-for": "forged",
           };
-          const [client, { handshake }] = await connected(t, io, io.url, { transports, extraHeaders });
-          assert.deepEqual([proxyHeaders(handshake.headers), checked.at(-1)], [expected, expected]);
+          const [client, { handshake, request }] = await connected(t, io, io.url, { transports, extraHeaders });
+          assert.deepEqual([proxyHeaders(handshake.headers), request.checked], [expected, expected]);
           assert.equal(handshake.address, expected["x-forwarded-for"] ?? "127.0.0.1");
           assert.equal(handshake.secure, expected === BALANCED);
           client.close();
@@ -132,7 +131,7 @@ test("the end of a handshake's response", async (t) => {
 
   await t.test("saves a guest's session, whose cookie the client gets", async (t) => {
     const store = new session.MemoryStore();
-    const io = await serve(t, cluster);
+    const io = await serve(t, cluster, { flotilla: { handover: "reconnect" } });
     const statuses = useSession(io, store);
     for (const [index, target] of [url, io.url].entries()) {
       const [client, { request }] = await connected(t, io, target, { transports: ["polling"], withCredentials: true });
@@ -144,7 +143,7 @@ test("the end of a handshake's response", async (t) => {
   });
 
   await t.test("comes with a refusal, too", async (t) => {
-    const io = await serve(t, cluster);
+    const io = await serve(t, cluster, { flotilla: { handover: "reconnect" } });
     const statuses = useSession(io);
     io.engine.use((_request, response) => response.writeHead(403).end());
     await assert.rejects(connected(t, io, url, { transports: ["polling"] }), { description: 403 });
@@ -152,7 +151,7 @@ test("the end of a handshake's response", async (t) => {
   });
 
   await t.test("admits the client although the store fails, as on the official server", async (t) => {
-    const io = await serve(t, cluster);
+    const io = await serve(t, cluster, { flotilla: { handover: "reconnect" } });
     const set = t.mock.fn((_id, _session, done) => done(new Error("the store is down")));
     useSession(io, Object.assign(new session.MemoryStore(), { set }));
     await connected(t, io, url, { transports: ["polling"] });

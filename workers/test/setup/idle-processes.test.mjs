@@ -266,15 +266,11 @@ describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
     assert.match(app.output, /replaced Socket.IO 1.7.4[^]*replaced Socket.IO 3.1.2/);
   });
 
-  test("serves api.io and its own client, and names the setting for that", async (t) => {
-    const [without, cluster] = await Promise.all([
-      startCluster(t, 1),
-      startCluster(t, 1, { "engine.allow_eio3": true }),
-    ]);
-    const refused = launch(t, "node api.js", REGISTER, without);
-    assert.equal(await within("the end", refused.ended), 1);
-    assert.match(refused.output, /replaced Socket.IO 2[^]*allow_eio3 = true/);
-    await linked(launch(t, "node api.js", REGISTER, cluster), cluster);
+  test("serves api.io and its own client, without a setting for its revision", async (t) => {
+    const cluster = await startCluster(t, 1);
+    const app = launch(t, "node api.js", REGISTER, cluster);
+    await linked(app, cluster);
+    assert.match(app.output, /replaced Socket.IO 2/);
     const [{ url }] = cluster.nodes;
     t.after(() => apiClient.disconnect());
     await within("the definitions", apiClient.connect({ hostname: "127.0.0.1", port: new URL(url).port }));
