@@ -63,7 +63,10 @@ class Verdicts {
   async answer(question, local) {
     const isOldNode = (this.hasOldNode = question.origin_allowed === undefined);
     const { request, ...outcome } = await this.#decide(question, local);
-    const options = connectionOptions(this.#worker, (this.#parserLimits ??= parserLimits(this.#worker.givenOptions.parser)));
+    const options = connectionOptions(
+      this.#worker,
+      (this.#parserLimits ??= parserLimits(this.#worker.givenOptions.parser)),
+    );
     if (isOldNode && Object.keys(options).length > 0) printOnce("old node", OLD_NODE);
     const { isAdmitted, status, headers, body, forbidden } = outcome;
     if (isAdmitted) {

@@ -32,7 +32,8 @@ async function serveTickets(t, cluster, spent, name) {
     request.ticket = request._query.ticket;
     next(spend("middleware", request) ? undefined : new Error("spent"));
   });
-  return io.on("connection", (socket) => socket.on("ticket", (ack) => ack(socket.request.ticket)));
+  io.on("connection", (socket) => socket.on("ticket", (ack) => ack(socket.request.ticket)));
+  return io;
 }
 
 for (const placement of [undefined, "query:doc", "single"]) {
@@ -199,7 +200,10 @@ test("the application's refusals and the namespace of the admin UI", async (t) =
   for (const transports of TRANSPORTS) {
     await connect(t, `${url}/admin`, { auth, transports });
     const stranger = open(t, url, { transports });
-    await until("the refusal", () => stranger.refusals.length > 0);
+    // For a WebSocket, the official engine closes the stream instead of sending the status.
+    const isOut = () =>
+      transports[0] === "polling" ? stranger.refusals[0] : stranger.io.engine.readyState === "closed";
+    await until("the refusal", isOut);
     const banned = { auth, transports, extraHeaders: { cookie: "a=1", banned: "1" } };
     await assert.rejects(connect(t, `${url}/admin`, banned), { type: "TransportError" });
   }

@@ -16,7 +16,8 @@ async function serveUploads(t, cluster, options, otherWorkers = 0) {
   await untilWorkers(cluster.nodes, otherWorkers);
   const io = await serve(t, cluster, options);
   await untilWorkers(cluster.nodes, otherWorkers + 1);
-  return io.on("connection", (socket) => socket.on("upload", (text, ack) => ack(text.length)));
+  io.on("connection", (socket) => socket.on("upload", (text, ack) => ack(text.length)));
+  return io;
 }
 
 /** Resolves to whether an upload arrives. One beyond the limit closes the connection. */

@@ -71,7 +71,7 @@ const PROGRAMS = {
     shows: /affinity=<sid>.*x-each: two.*x-first/,
   },
   "express-session": {
-    options: { cors: { origin: FRIEND, credentials: true }, cookie: true },
+    options: { cors: { origin: FRIEND, credentials: true }, cookie: true, allowEIO3: true },
     prepare: (io) => io.engine.use(session(SESSION)),
     random: SESSION_ID,
     shows: /connect.sid=.*io=<sid>/,
@@ -117,6 +117,8 @@ const PROGRAMS = {
     shows: /x-why: password.*location: \/login/,
   },
   "a route of Express that calls the engine": {
+    // A node's own refusal of revision 3 has only the application's CORS headers.
+    options: { allowEIO3: true },
     prepare(io, http) {
       const app = express().use(cors({ origin: FRIEND, credentials: true }), session(SESSION));
       app.all("/socket.io/", (request, response) => io.engine.handleRequest(request, response));
