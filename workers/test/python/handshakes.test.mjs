@@ -3,10 +3,11 @@
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { Manager } from "socket.io-client";
-import { ask, connect, next } from "../lib/clients.mjs";
+import { ask, connect, next, open } from "../lib/clients.mjs";
 import { startCluster } from "../lib/cluster.mjs";
 import { FRIEND, STRANGER, UPGRADE, VISITORS, assertSameHandshakes, openPacketOf, send } from "../lib/handshakes.mjs";
 import { launch } from "../lib/launch.mjs";
+import { scriptedNode } from "../lib/scripted.mjs";
 
 const KINDS = ["fastapi", "flask in fastapi", "threading", "gevent", "eventlet", "aiohttp", "sanic", "tornado"];
 const POLLING = "/socket.io/?EIO=4&transport=polling";
@@ -102,6 +103,15 @@ describe("a Python application", { concurrency: 2 }, () => {
         await worker.says(/the login has crashed/);
         assert.equal(await ask(controls[1], "size", "abc"), 3);
       });
+
+      if (["threading", "gevent", "eventlet"].includes(KIND)) {
+        await t.test("middleware that blocks holds up neither events nor other handshakes", async (t) => {
+          open(t, url, { query: { login: "slow" } });
+          await worker.says(/the login blocks/);
+          assert.equal(await ask(controls[1], "size", "abc"), 3);
+          assert.equal(await ask(await connect(t, url), "who"), "guest");
+        });
+      }
     });
   }
 
@@ -163,14 +173,40 @@ describe("a Python application", { concurrency: 2 }, () => {
     });
   }
 
-  test("sends no header twice if another worker than that of the port gets the connection", async (t) => {
+  test("keeps its headers and its scheme if another worker than that of the port gets the connection", async (t) => {
     const settings = { "gateway.placement": '"single"' };
     const options = { cors_allowed_origins: [FRIEND], cookie: "io" };
-    const { url, cluster } = await start(t, settings, options);
+    const { url, ownPort, cluster } = await start(t, settings, options);
     await connect(t, url);
     const env = { KIND: "fastapi", OPTIONS: JSON.stringify(options) };
     const official = await launch(t, "python handshakes.py", env).url();
     const standby = await startWorker(t, cluster, env);
     await assertSameHandshakes({ official, nodes: cluster.nodes, ownPort: await standby.url() });
+    // uvicorn trusts a proxy on its own machine, and the nodes do not.
+    const extraHeaders = { "x-forwarded-for": "203.0.113.9", "x-forwarded-proto": "https" };
+    for (const base of [ownPort, await standby.url()])
+      assert.equal(await ask(await connect(t, base, { extraHeaders }), "scheme"), "wss");
+  });
+
+  test("answers a node of 0.2.0, and warns once that it ignores the options", async (t) => {
+    const node = await scriptedNode(t);
+    const worker = launch(t, "python -m flotilla_socketio handshakes.py", {
+      KIND: "aiohttp",
+      FLOTILLA_URL: node.workersUrl,
+    });
+    const link = await node.link();
+    assert.deepEqual([link.hello.allow_request, link.hello.answers_requests], [true, true]);
+    const verdictOn = async (id, headers) => {
+      link.send([
+        "request",
+        1,
+        { id, url: POLLING, method: "GET", headers, address: "127.0.0.1", port: 0, secure: false },
+      ]);
+      return (await link.take("verdict"))[2];
+    };
+    assert.equal((await verdictOn("first", {})).keeps_request, true);
+    assert.equal((await verdictOn("second", { host: "app.example", origin: STRANGER })).status, 400);
+    await worker.says(/is not an accepted origin/);
+    assert.equal(worker.output.match(/a node of version 0.2.0 ignores the options/g).length, 1);
   });
 });

@@ -36,14 +36,13 @@ sio.attach(app)
 web.run_app(app, host="127.0.0.1", port=0)`;
 
 for (const [name, program] of Object.entries({ ASGI: ASGI_WITH_COOKIE, aiohttp: AIOHTTP_WITH_COOKIE })) {
-  test(`middleware of ${name} runs to its end, and its cookies cause one warning`, async (t) => {
+  test(`middleware of ${name} runs to its end, and its cookies reach the client`, async (t) => {
     const cluster = await startCluster(t, 1);
     const app = launch(t, ["python", "-c", program], {}, cluster);
     await app.says(/becomes a worker/);
-    for (let client = 0; client < 2; client++) await connect(t, cluster.nodes[0].url, { transports: ["polling"] });
-    await app.says(/(the response has ended[^]*){2}/);
-    await app.says(/Cookies are not sent/);
-    assert.equal(app.output.match(/Cookies are not sent/g).length, 1);
+    const response = await fetch(`${cluster.nodes[0].url}/socket.io/?EIO=4&transport=polling`);
+    assert.match(response.headers.get("set-cookie"), /^guest=1;/);
+    await app.says(/the response has ended/);
   });
 }
 

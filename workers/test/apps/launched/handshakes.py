@@ -1,6 +1,6 @@
 """An application that knows nothing of Flotilla, with HTTP middleware in the framework that KIND names.
 
-The middleware refuses the query `login=wrong` and spent tickets, fails for `login=crash`, and adds headers.
+The middleware adds headers, and refuses spent tickets. The query `login` makes it refuse, fail or block.
 The event `configure` assigns options to the engine, and turns the middleware's CORS on or off.
 """
 
@@ -17,6 +17,7 @@ if KIND in ("gevent", "eventlet"):
 import asyncio  # noqa: E402
 import json  # noqa: E402
 import socket  # noqa: E402
+import time  # noqa: E402
 from urllib.parse import parse_qs  # noqa: E402
 
 import socketio  # noqa: E402
@@ -34,6 +35,9 @@ def user_of(query_string):
     query = {name: values[0] for name, values in parse_qs(query_string).items()}
     if "sid" in query:
         return "known"
+    if query.get("login") == "slow":
+        print("the login blocks", flush=True)
+        time.sleep(600)
     if query.get("login") == "crash":
         raise RuntimeError("the login has crashed")
     if query.get("login") == "wrong" or query.get("ticket") in spent_tickets:
@@ -59,6 +63,7 @@ def add_handlers(sio, find_user):
 
     sio.on("configure", configure)
     sio.on("size", lambda _sid, text: len(text))
+    sio.on("scheme", lambda sid: sio.get_environ(sid)["asgi.scope"]["scheme"])
     for namespace in ("/", "/other"):
         sio.on("who", lambda sid, namespace=namespace: find_user(sio.get_environ(sid, namespace)), namespace)
     return sio
