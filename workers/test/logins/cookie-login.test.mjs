@@ -17,6 +17,7 @@ import { openBrowser } from "../lib/pages.mjs";
  */
 const APPLICATIONS = {
   "express-session": { file: "cookie-login.js", env: { NODE_OPTIONS: `--require "${path("node/register.js")}"` } },
+  "FastAPI's CORSMiddleware": { file: "cookie_login.py" },
 };
 
 const CLIENT = readFileSync(path("node_modules/socket.io-client/dist/socket.io.min.js"), "utf8");
