@@ -7,8 +7,8 @@ use bytestring::ByteString;
 
 use super::{Payload, ProtocolError, json};
 
-/// How many placeholders of a packet may refer to the same attachment as an earlier one.
-const MAX_REPEATED_PLACEHOLDERS: usize = 9;
+/// The most placeholders in a packet in which several refer to the same attachment.
+const MAX_PLACEHOLDERS_WITH_REPEATS: usize = 10;
 
 /// One packet, without its attachments. The protocol has seven packet types. Here the binary types
 /// are events and acks with attachments.
@@ -44,7 +44,7 @@ pub struct Body {
 
 impl Body {
     /// Checks that the text is a JSON array, and that each placeholder refers to one of the
-    /// attachments. At most nine placeholders may repeat the number of an earlier one.
+    /// attachments. Several may refer to the same one only if there are at most ten placeholders.
     pub fn parse(
         namespace: ByteString,
         id: Option<u64>,
@@ -102,11 +102,11 @@ pub(super) fn check_placeholders(text: &str, attachments: usize) -> Result<(), P
     if found.iter().any(|placeholder| placeholder.number >= attachments) {
         return Err(ProtocolError::IllegalPlaceholder);
     }
-    if found.len() <= MAX_REPEATED_PLACEHOLDERS {
-        return Ok(());
-    }
-    let used: BTreeSet<usize> = found.iter().map(|placeholder| placeholder.number).collect();
-    if found.len() - used.len() > MAX_REPEATED_PLACEHOLDERS {
+    let is_distinct = || {
+        let used: BTreeSet<usize> = found.iter().map(|placeholder| placeholder.number).collect();
+        used.len() == found.len()
+    };
+    if found.len() > MAX_PLACEHOLDERS_WITH_REPEATS && !is_distinct() {
         return Err(ProtocolError::TooManyAttachments);
     }
     Ok(())
