@@ -253,7 +253,7 @@ test("an HTTP/2 server passes polling on", async (t) => {
   const { sid } = JSON.parse((await send("")).slice(1));
   const [socket] = await Promise.all([next(io, "connection"), send(`&sid=${sid}`, "40")]);
   assert.match(await send(`&sid=${sid}`), /^40\{"sid"/);
-  assert.equal(socket.handshake.headers.host, host);
+  assert.equal(socket.handshake.headers[":authority"], host);
 });
 
 test("a path in FLOTILLA_URL is that of a proxy, and is dropped if the node itself answers", async (t) => {

@@ -13,8 +13,9 @@ import session from "express-session";
 import Koa from "koa";
 import { Server as OfficialServer } from "socket.io";
 import { WebSocketServer } from "ws";
-import { startCluster, untilWorkers, within } from "../lib/cluster.mjs";
+import { path, startCluster, untilWorkers, within } from "../lib/cluster.mjs";
 import { FRIEND, STRANGER, VISITORS, assertSameHandshakes } from "../lib/handshakes.mjs";
+import { launch } from "../lib/launch.mjs";
 
 const OPENSSL = "req -x509 -newkey ed25519 -nodes -subj /CN=app.example -keyout -";
 const PEM = execFileSync("openssl", OPENSSL.split(" "), { stdio: "pipe" });
@@ -180,3 +181,17 @@ test("the responses of a cluster equal those of the official server", async (t) 
     });
   }
 });
+
+for (const [name, file, shows] of [
+  ["NestJS", path("test/apps/nest/handshakes.js"), /allow-credentials: true.*"pingInterval":7000/],
+  ["@socket.io/sticky", "sticky.js", /"status":101/],
+]) {
+  test(`the responses of a cluster equal those of the official server with ${name}`, async (t) => {
+    const cluster = await startCluster(t, 1);
+    const { nodes } = cluster;
+    const control = launch(t, ["node", file]);
+    const worker = launch(t, ["node", "--require", path("node/register.js"), file], {}, cluster);
+    const [official, ownPort] = await Promise.all([control.url(), worker.url(), untilWorkers(nodes, 1)]);
+    assert.match(JSON.stringify(await assertSameHandshakes({ official, nodes, ownPort })), shows);
+  });
+}
