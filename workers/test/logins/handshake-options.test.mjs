@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { Decoder, Encoder } from "socket.io-parser";
 import { ask, connect, next } from "../lib/clients.mjs";
 import { startCluster, until, untilWorkers } from "../lib/cluster.mjs";
 import { FRIEND, STRANGER, UPGRADE, openPacketOf, send } from "../lib/handshakes.mjs";
@@ -58,6 +59,13 @@ test("an option wins over a setting, which applies where the application has no 
       }
     });
   }
+
+  await t.test("the attachment limit of the application's decoder", async (t) => {
+    await serveUploads(t, cluster, { parser: { Encoder, Decoder: Decoder.bind(null, { maxAttachments: 12 }) } });
+    const client = await connect(t, url);
+    assert.equal(await ask(client, "upload", Array(12).fill(Buffer.alloc(1))), 12);
+    await next(client.emit("upload", Array(13).fill(Buffer.alloc(1))), "disconnect");
+  });
 
   await t.test("the origins and the revisions of the settings apply without options", async (t) => {
     await serveUploads(t, cluster);

@@ -118,7 +118,6 @@ const PROGRAMS = {
     shows: /x-why: password.*location: \/login/,
   },
   "a route of Express that calls the engine": {
-    // A node's own refusal of revision 3 has only the application's CORS headers.
     options: { allowEIO3: true },
     prepare(io, http) {
       const app = express().use(cors({ origin: FRIEND, credentials: true }), session(SESSION));

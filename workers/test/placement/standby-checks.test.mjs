@@ -86,17 +86,16 @@ for (const [how, leave] of [
   });
 }
 
-test("a handshake that needs no worker passes during a failover, and is repeated for the next active worker", async (t) => {
+test("a handshake that needs no worker passes during a failover, and the next active worker checks it", async (t) => {
   const { node, active, standby } = await duringFailover(t, PASSES_HANDSHAKES);
   const client = await rawClient(t, node.url);
   assert.ok(client.sid);
   client.send("connect", "/", {});
   active.send(["release"]);
-  await client.until("the end of the connection", () => client.isClosed);
-  assert.deepEqual([client.packets, standby.sockets.size], [[], 0]);
-  const repeated = connect(t, node.url);
-  standby.send(["verdict", (await standby.take("request"))[1], null]);
-  await repeated;
+  const [, question, { id }] = await standby.take("request");
+  assert.deepEqual([id, standby.sockets.size], [client.sid, 0]);
+  standby.send(["verdict", question, null]);
+  await client.first("connect", "/");
 });
 
 test("a handshake passes during a failover if no worker checks handshakes", async (t) => {
