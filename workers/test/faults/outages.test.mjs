@@ -219,7 +219,6 @@ test("Python workers let a client return after a failure that can pass, and refu
     client.on("connect", () => events.push("connect")).on("connect_error", ({ message }) => events.push(message));
     await next(client.io, "close");
     client.auth = {};
-    delete client.io.opts.query?.database;
     await next(client, "connect");
     // The last poll of a client that should come back fails.
     assert.deepEqual(events, options.transports[0] === "polling" ? ["xhr poll error", "connect"] : ["connect"]);
@@ -232,7 +231,11 @@ test("Python workers let a client return after a failure that can pass, and refu
   };
   const server = await startServer(cluster, "fastapi");
   await check();
-  await returns({ query: { database: "down" }, transports: ["polling"] });
+  const early = open(t, url, { ...RECONNECTING, query: { database: "down" }, transports: ["polling"] });
+  assert.equal((await next(early, "connect_error")).description, 503);
+  delete early.io.opts.query.database;
+  await next(early, "connect");
+  early.close();
   await server.stop("SIGTERM");
 
   const first = await cluster.worker("counter.py");
