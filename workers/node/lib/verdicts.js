@@ -74,7 +74,7 @@ class Verdicts {
       return { keeps_request: true, headers, options };
     }
     if (isOldNode) return forbidden ?? "Bad request";
-    const scope = forbidden !== undefined && { all_namespaces: true };
+    const scope = forbidden !== undefined && { all_namespaces: true, message: forbidden };
     return { status, headers, body: body.toString("base64"), options, ...scope };
   }
 
