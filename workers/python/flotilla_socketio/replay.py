@@ -66,7 +66,7 @@ class RequestCopy:
         if self.diverts_response:
             engine.divert_response(self._divert)
 
-        async def connect(_environ: Environ, transport: str) -> object:
+        async def connect(_environ: Environ, transport: str, *_jsonp_index: object) -> object:
             self.environ = with_context(environ)
             if transport == "websocket" and self.accept_websocket:
                 return await self.accept_websocket(environ)
