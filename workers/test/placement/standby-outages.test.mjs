@@ -47,7 +47,7 @@ const answering = (name) => http.createServer((request, response) => text(reques
 async function linkStandby(node, activeUrl) {
   const link = Object.assign(await node.link({ placement: "single" }), { activeUrl, questions: 0 });
   link.ws.on("message", (message) => {
-    const [, ...frames] = [JSON.parse(message)].flat();
+    const frames = [JSON.parse(message)].flat().filter(Array.isArray);
     for (const [, , , ask] of frames.filter(([kind]) => kind === "server_emit")) {
       link.questions += 1;
       if (!link.activeUrl) continue;

@@ -166,7 +166,7 @@ describe("awaited rooms", { concurrency: 2 }, () => {
         await notesOf(link);
         const file = join(directory, "job");
         const messages = [];
-        link.ws.on("message", (message) => messages.push(JSON.parse(message).slice(1)));
+        link.ws.on("message", (message) => messages.push(JSON.parse(message).filter(Array.isArray)));
         const first = run(1, 1, ["emit", ["before"]], JOIN, ["block", [file]], ["note", ["joiner"]]);
         link.send(first, run(2, 2, ["note", ["other"]]), run(1, 3));
         assert.deepEqual(await link.take("join"), ["join", 1, ["a"]]);

@@ -29,7 +29,7 @@ describe("after SIGTERM", { concurrency: 2 }, () => {
       const app = launch(t, command, { KIND, FLOTILLA_URL: node.workersUrl });
       const link = await node.link(obstacle, connectFrame(1));
       link.ws.on("message", (message) => {
-        for (const [kind, , , , , ask] of JSON.parse(message).slice(1))
+        for (const [kind, , , , , ask] of JSON.parse(message).filter(Array.isArray))
           if (kind.startsWith("sockets_") && ask) link.send(["answered", ask, true]);
       });
       await link.take("accept");

@@ -67,7 +67,7 @@ async function startStandby(t, kind, response) {
   const link = await node.link({ placement: "single" }, ["lease", 600_000, false, null]);
   const address = { url: `http://127.0.0.1:${active.address().port}`, machine: hostname() };
   link.ws.on("message", (message) => {
-    for (const [kind, , , ask] of [JSON.parse(message)].flat().slice(1))
+    for (const [kind, , , ask] of [JSON.parse(message)].flat().filter(Array.isArray))
       if (kind === "server_emit") link.send(["answer", ask, [address], 0], ["answered", ask, true]);
   });
   await link.take("server_emit");
