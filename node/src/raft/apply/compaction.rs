@@ -12,11 +12,10 @@
 //! The log keeps the entries after the snapshot before the newest one. For a follower on a slow
 //! link, it keeps those of two more snapshots.
 //!
-//! Old messages must also leave the disk of a quiet node. So a node replaces a snapshot after
-//! [`MAX_AGE`]. Without new entries, it writes a second copy of the snapshot instead, and deletes
-//! all that precedes it. A log file takes up to four such rounds: two until a purge closes it, one
-//! until a snapshot covers it, and one until the next purge. The age is that of the file, so a
-//! restart does not reset it.
+//! Delivered messages must also leave the disk soon, however few there are. [`aged_step`] decides
+//! that from the age of the newest snapshot's file, so a restart does not reset the time. A message
+//! takes up to three such rounds: one until its log file is closed, one until a snapshot covers the
+//! whole file, and one until the next purge.
 
 use std::collections::VecDeque;
 use std::io;
@@ -32,7 +31,7 @@ use tracing::{debug, warn};
 use super::state_machine::Consensus;
 use crate::raft::base::types::{LogId, TypeConfig};
 use crate::raft::network::client_pool::ClientPool;
-use crate::raft::storage::log::LogGauge;
+use crate::raft::storage::log::{LogGauge, SyncWaiter};
 use crate::raft::storage::snapshot_files::Snapshots;
 use crate::util::limits::WarningLimit;
 use crate::util::random;
@@ -41,11 +40,17 @@ use crate::util::ticks::every;
 /// How often a node checks the length of its log.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// `SECURITY.md` states a bound that follows from this age.
+/// The age at which a small snapshot is replaced. The log keeps each entry for at least this long,
+/// unless it grows too much, so a node that is away for a minute catches up without a snapshot.
+/// `SECURITY.md` states the bounds that follow from these three values.
+const MIN_AGE: Duration = Duration::from_secs(70);
+
+/// A large snapshot costs more to write, so it is replaced less often.
+const AGE_PER_MIB: Duration = Duration::from_secs(10);
 const MAX_AGE: Duration = Duration::from_secs(12 * 60 * 60);
 
 /// How often a node checks the age of its snapshot.
-const AGE_INTERVAL: Duration = Duration::from_secs(5);
+const AGE_INTERVAL: Duration = Duration::from_secs(2);
 
 static WARNINGS: WarningLimit = WarningLimit::new();
 
@@ -132,6 +137,39 @@ impl SnapshotThreshold {
                 || reaches(entries, self.entries.saturating_mul(intervals)));
         has_many || reaches(bytes, MIN_LOG_BYTES.max(2 * snapshot_bytes))
     }
+
+    /// The age at which a snapshot of this size is replaced.
+    fn max_age(self, snapshot_bytes: u64) -> Duration {
+        let mebibytes = snapshot_bytes as f64 / f64::from(1 << 20);
+        AGE_PER_MIB.mul_f64(mebibytes * self.parts as f64 / 1024.0).clamp(MIN_AGE, MAX_AGE)
+    }
+}
+
+/// What a node does to remove old entries and snapshots from its disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AgedStep {
+    /// Close the open log file, and take a snapshot. The usual purge follows.
+    Snapshot,
+    /// The node is idle. Keep only two copies of the snapshot that ends at this index. This writes
+    /// nothing if it was done before.
+    KeepOnly(u64),
+}
+
+/// `age` is that of the newest snapshot. `snapshot` and `applied` are the indexes of the last entry
+/// in that snapshot and in the state.
+fn aged_step(
+    age: Duration,
+    max_age: Duration,
+    snapshot: Option<u64>,
+    applied: Option<u64>,
+) -> Option<AgedStep> {
+    if age < max_age {
+        None
+    } else if applied > snapshot {
+        Some(AgedStep::Snapshot)
+    } else {
+        snapshot.filter(|_| applied == snapshot).map(AgedStep::KeepOnly)
+    }
 }
 
 /// Tells openraft when to take a snapshot and which entries to purge.
@@ -139,6 +177,8 @@ impl SnapshotThreshold {
 pub(crate) struct Compaction {
     pub(crate) consensus: Consensus,
     pub(crate) log: LogGauge,
+    /// `None` if the log is in memory.
+    pub(crate) sync_waiter: Option<SyncWaiter>,
     pub(crate) snapshots: Snapshots,
     pub(crate) snapshot_size: SnapshotSize,
     /// The number of log entries between two snapshots of a small state.
@@ -171,7 +211,8 @@ impl Compaction {
             }
             if age_checked.elapsed() >= AGE_INTERVAL {
                 age_checked = Instant::now();
-                if let Err(error) = self.remove_aged(&now).await
+                let max_age = threshold.max_age(self.snapshot_size.get());
+                if let Err(error) = self.remove_aged(&now, max_age).await
                     && WARNINGS.admit("age")
                 {
                     warn!(%error, "cannot remove old snapshots; check the disk");
@@ -193,21 +234,32 @@ impl Compaction {
         }
     }
 
-    async fn remove_aged(&self, now: &RaftDataMetrics<TypeConfig>) -> io::Result<()> {
-        if self.snapshots.age().await? < MAX_AGE {
+    async fn remove_aged(
+        &self,
+        now: &RaftDataMetrics<TypeConfig>,
+        max_age: Duration,
+    ) -> io::Result<()> {
+        // The receiver of a snapshot needs the entries after it, however slow its link is.
+        if !self.client_pool.transfers.snapshots().is_empty() {
             return Ok(());
         }
-        if now.last_applied > now.snapshot {
-            let _ = self.consensus.trigger().snapshot().await;
-        } else if let Some(newest) = now.snapshot.filter(|_| now.last_applied == now.snapshot) {
-            let kept = self.snapshots.keep_twice(newest.index).await;
-            if kept.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData) {
-                // This call makes the state machine replace the damaged file from memory.
-                let _ = self.consensus.get_snapshot().await;
+        let [snapshot, applied] = [now.snapshot, now.last_applied].map(|id| Some(id?.index));
+        match aged_step(self.snapshots.age().await?, max_age, snapshot, applied) {
+            None => {}
+            Some(AgedStep::Snapshot) => {
+                self.sync_waiter.iter().try_for_each(SyncWaiter::close_file)?;
+                let _ = self.consensus.trigger().snapshot().await;
             }
-            kept?;
-            if now.purged < now.snapshot {
-                let _ = self.consensus.trigger().purge_log(newest.index).await;
+            Some(AgedStep::KeepOnly(index)) => {
+                let kept = self.snapshots.keep_twice(index).await;
+                if kept.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData) {
+                    // This call makes the state machine replace the damaged file from memory.
+                    let _ = self.consensus.get_snapshot().await;
+                }
+                kept?;
+                if now.purged < now.snapshot {
+                    let _ = self.consensus.trigger().purge_log(index).await;
+                }
             }
         }
         Ok(())
@@ -257,6 +309,33 @@ mod tests {
             assert!(!is_due(entries - 1, MIB, snapshot));
             assert!(is_due(entries, MIB, snapshot), "entries take memory");
         }
+    }
+
+    #[test]
+    fn three_rounds_of_a_small_state_take_under_five_minutes_and_each_over_one() {
+        for (parts, bytes) in [(769, 0), (1024, 0), (769, 7 * MIB), (1024, 7 * MIB)] {
+            let round = SnapshotThreshold { entries: 10_000, parts }.max_age(bytes);
+            assert!(round > Duration::from_secs(60));
+            assert!(3 * (round + AGE_INTERVAL) < Duration::from_secs(5 * 60));
+        }
+    }
+
+    #[test]
+    fn rounds_grow_with_the_size_of_the_snapshot() {
+        let max_age = |bytes| SnapshotThreshold { entries: 10_000, parts: 1024 }.max_age(bytes);
+        assert_eq!(max_age(60 * MIB), Duration::from_secs(600));
+        assert_eq!(max_age(100_000 * MIB), MAX_AGE);
+    }
+
+    #[test]
+    fn only_an_old_snapshot_with_entries_after_it_is_replaced() {
+        let step = |age, snapshot, applied| aged_step(age, MIN_AGE, snapshot, applied);
+        let young = MIN_AGE - Duration::from_millis(1);
+        assert_eq!([step(young, Some(5), Some(9)), step(young, Some(9), Some(9))], [None; 2]);
+        assert_eq!(step(MIN_AGE, Some(5), Some(9)), Some(AgedStep::Snapshot));
+        assert_eq!(step(MIN_AGE, None, Some(9)), Some(AgedStep::Snapshot));
+        assert_eq!(step(MAX_AGE, Some(9), Some(9)), Some(AgedStep::KeepOnly(9)));
+        assert_eq!([step(MAX_AGE, None, None), step(MAX_AGE, Some(9), Some(5))], [None; 2]);
     }
 
     #[test]

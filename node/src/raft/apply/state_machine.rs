@@ -86,8 +86,8 @@ impl StateMachine {
         self.snapshot_size.clone()
     }
 
-    /// With a `sync_waiter`, a snapshot is stored only after the log has stored the entries that
-    /// are in it.
+    /// With a `sync_waiter`, a snapshot is stored only after the log has stored all its earlier
+    /// writes.
     pub(crate) fn with_sync_waiter(self, sync_waiter: Option<SyncWaiter>) -> Self {
         Self { sync_waiter, ..self }
     }
@@ -327,6 +327,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let state = self.snapshots.run(decode).await??;
         self.snapshot_size.set(snapshot.len());
         if self.stored_snapshot.is_none() || self.stored_snapshot != meta.last_log_id {
+            // openraft may have just truncated entries that contradict the snapshot. If a power cut
+            // kept them beside it, the node could not start again.
+            if let Some(sync_waiter) = &self.sync_waiter {
+                sync_waiter.wait_synced().await?;
+            }
             self.snapshots.store(Snapshot { meta: meta.clone(), snapshot }).await?;
             self.stored_snapshot = meta.last_log_id;
         }

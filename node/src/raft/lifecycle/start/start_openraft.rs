@@ -81,6 +81,7 @@ pub(in crate::raft) async fn start_consensus(
     let compaction = Compaction {
         consensus: consensus.clone(),
         log: gauge,
+        sync_waiter: sync_waiter.clone(),
         snapshots,
         snapshot_size,
         interval,

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use openraft::StorageError;
+use openraft::storage::RaftStateMachine as _;
 use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::state_machine::StateMachine;
 use crate::raft::apply::view::SharedState;
-use crate::raft::base::types::TypeConfig;
+use crate::raft::base::types::{LogId, SnapshotMeta, TypeConfig};
 use crate::raft::config::Durability;
 use crate::raft::storage::log::LogStore;
 use crate::raft::storage::{MemoryDisk, Storage};
@@ -55,4 +56,24 @@ async fn unsynced_log_passes() {
 #[tokio::test]
 async fn log_in_memory_passes() {
     Suite::test_all(InMemory).await.unwrap();
+}
+
+#[tokio::test]
+async fn snapshot_of_a_leader_is_stored_only_after_the_log_has_synced() {
+    let directory = tempfile::tempdir().unwrap();
+    let storage =
+        Storage::Directory { path: directory.path().to_owned(), durability: Durability::Fsync };
+    let (log, machine) = open(&storage);
+    let mut machine = machine.with_sync_waiter(log.sync_waiter());
+    let mut install = async |index| {
+        let last_log_id = Some(LogId::new_term_index(1, index));
+        let meta = SnapshotMeta { last_log_id, ..SnapshotMeta::default() };
+        machine.install_snapshot(&meta, State::default().encode().into()).await
+    };
+    install(5).await.unwrap();
+    // A closed log confirms no sync.
+    drop(log);
+    install(9).await.unwrap_err();
+    let newest = storage.open_snapshots().unwrap().newest().await.unwrap().unwrap();
+    assert_eq!(newest.meta.last_log_id.map(|id| id.index), Some(5));
 }

@@ -209,6 +209,15 @@ impl OpenLog {
         self.writer.remove(removed)
     }
 
+    /// Begins the next file, unless the open one has no entry.
+    pub(super) fn close_file(&mut self) -> io::Result<()> {
+        if self.rows.back().is_none_or(|row| row.file != self.open_number()) {
+            return Ok(());
+        }
+        self.next_file()?;
+        self.writer.write(&mut self.buffer, WriteWaiter::Nobody)
+    }
+
     /// Puts a record into the buffer, and returns its size in bytes.
     fn put(&mut self, record: &Record) -> usize {
         let before = self.buffer.len();

@@ -38,6 +38,12 @@ impl SyncWaiter {
         log.locked().writer.allow_zeros()
     }
 
+    /// Puts later entries into a new file, so that they do not keep the earlier ones on disk.
+    pub(crate) fn close_file(&self) -> io::Result<()> {
+        let Some(log) = self.0.upgrade() else { return Ok(()) };
+        log.locked().close_file()
+    }
+
     /// Resolves once all earlier writes are stored. Returns an error if a write failed, or if the
     /// log is closed.
     pub(crate) async fn wait_synced(&self) -> io::Result<()> {
