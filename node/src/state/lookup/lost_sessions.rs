@@ -1,5 +1,5 @@
-//! Finds the sessions that end first when memory is short: those of connections whose node has
-//! died, to which no client can return, and empty ones.
+//! Finds the sessions that end before their expiry time: those of connections whose node has died,
+//! to which no client can return, and empty ones when memory is short.
 
 use foldhash::HashSet;
 
@@ -8,10 +8,15 @@ use crate::state::change::feature_level::FeatureLevel;
 use crate::state::change::id::SessionId;
 use crate::state::change::{Change, NodeId};
 
+/// How long the session of a dead node's connection stays readable. A node that was only paused
+/// still runs its disconnect handlers.
+const ABANDONED_SESSION_MS: u64 = 60 * 1000;
+
 impl State {
-    /// Up to `limit` changes for the leader to propose. They end such sessions, the oldest first,
-    /// while all sessions take more than `wanted_bytes`. A session stays until the hook for its
-    /// departed socket has run.
+    /// Up to `limit` changes for the leader to propose. They end the sessions of dead nodes'
+    /// connections, the oldest first: after [`ABANDONED_SESSION_MS`], or earlier while all sessions
+    /// take more than `wanted_bytes`. A session stays until the hook for its departed socket has
+    /// run.
     pub(crate) fn sessions_to_free(
         &self,
         now_ms: u64,
@@ -19,25 +24,26 @@ impl State {
         limit: usize,
     ) -> Vec<Change> {
         let mut excess = self.sessions.bytes().saturating_sub(wanted_bytes);
-        if excess == 0 || self.sessions.abandoned(now_ms).next().is_none() {
+        let is_old = |since_ms: u64| since_ms.saturating_add(ABANDONED_SESSION_MS) <= now_ms;
+        let mut sessions = self.sessions.abandoned(now_ms).peekable();
+        if !sessions.peek().is_some_and(|oldest| excess > 0 || is_old(oldest.since_ms)) {
             return Vec::new();
         }
         let due: HashSet<_> = self.departures.waiting().map(|gone| gone.session).collect();
-        let sessions = self.sessions.abandoned(now_ms);
         sessions
-            .map(|(id, bytes)| (SessionId::from_bits(*id), bytes))
-            .filter(|(session, _)| !due.contains(session))
-            .map_while(|(session, bytes)| {
-                let is_needed = excess > 0;
-                excess = excess.saturating_sub(bytes);
-                is_needed.then_some(Change::SessionDestroy { session })
+            .filter(|session| !due.contains(&session.id))
+            .map_while(|session| {
+                let ends = excess > 0 || is_old(session.since_ms);
+                excess = excess.saturating_sub(session.bytes);
+                ends.then_some(Change::SessionDestroy { session: session.id })
             })
             .take(limit)
             .collect()
     }
 
-    /// The same for unused sessions without values. A client that never presents its token leaves
-    /// one behind with each connection. A session that is used before its change applies stays.
+    /// Ends unused sessions without values while all sessions take more than `wanted_bytes`. A
+    /// client that never presents its token leaves one behind with each connection. A session that
+    /// is used before its change applies stays.
     pub(crate) fn empty_sessions_to_free(
         &self,
         now_ms: u64,

@@ -20,14 +20,15 @@ use imbl::{OrdMap, OrdSet};
 
 use super::change::NodeId;
 use super::change::feature_level::FeatureLevel;
-use super::change::id::{SessionBits, SocketBits};
+use super::change::id::{SessionBits, SessionId, SocketBits};
 use super::change::outcome::Outcome;
 use super::change::session_value::SessionValue;
 use super::change::target::SessionFilter;
 use key_index::{SessionIndex, SessionKeys};
 use row::SessionRow;
 
-/// How long the session of a connection is kept after its node died: one day, in milliseconds.
+/// The expiry time that the session of a connection gets when its node dies: one day, in
+/// milliseconds. The leader usually ends it much earlier: see `State::sessions_to_free`.
 pub(crate) const SESSION_TTL_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// How long the session of a connection is kept if it was written while it had no socket: one
@@ -91,6 +92,14 @@ pub(super) struct SessionTable {
     index: SessionIndex,
     /// The sum of [`estimated_bytes`] of all rows.
     bytes: u64,
+}
+
+/// The session of a connection whose node has died.
+pub(super) struct AbandonedSession {
+    pub(super) id: SessionId,
+    /// When it lost its last socket.
+    pub(super) since_ms: u64,
+    pub(super) bytes: u64,
 }
 
 /// The rows that no socket uses, ordered by their expiry time.
@@ -247,13 +256,19 @@ impl SessionTable {
         expired.filter_map(|(_, id)| Some((id, self.rows.get(id)?)))
     }
 
-    /// The sessions that [`abandon`](Self::abandon) has left, with their sizes, the oldest first.
+    /// The sessions that [`abandon`](Self::abandon) has left, the oldest first.
     /// Other unused sessions of connections expire within a minute. The second minute is for
     /// clocks that differ.
-    pub(super) fn abandoned(&self, now_ms: u64) -> impl Iterator<Item = (&SessionBits, u64)> {
+    pub(super) fn abandoned(&self, now_ms: u64) -> impl Iterator<Item = AbandonedSession> {
         let from = (now_ms.saturating_add(2 * SOCKETLESS_SESSION_TTL_MS), [0; 15]);
         let rows = self.idle.of_connections.range(from..);
-        rows.filter_map(|(_, id)| Some((id, estimated_bytes(self.rows.get(id)?.text()))))
+        rows.filter_map(|(expires_ms, id)| {
+            Some(AbandonedSession {
+                id: SessionId::from_bits(*id),
+                since_ms: expires_ms.saturating_sub(SESSION_TTL_MS),
+                bytes: estimated_bytes(self.rows.get(id)?.text()),
+            })
+        })
     }
 
     /// An upper bound of their number, which is found without visiting them.
@@ -284,8 +299,8 @@ impl SessionTable {
         }
     }
 
-    /// Records that a socket's node died. The session is kept until it expires, because the client
-    /// may come back.
+    /// Records that a socket's node died. The session is kept, because a hook may read it, and the
+    /// client may come back to it.
     pub(super) fn abandon(&mut self, id: SessionBits, socket: SocketBits, stamp_ms: u64) {
         self.sockets.remove(&(id, socket));
         self.start_expiry(id, stamp_ms);

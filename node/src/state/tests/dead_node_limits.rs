@@ -28,12 +28,15 @@ fn only_sessions_that_nobody_can_return_to_are_freed_and_only_after_their_hook()
     assert_eq!(log.state.lost_sessions_bytes(0, |_| false), 4 * each);
     log.propose(2, Change::DropEndedSockets { max_dropped: 100 });
     assert_eq!(log.state.sessions_to_free(0, 0, 100), []);
+    assert_eq!(log.state.sessions_to_free(60_000, u64::MAX, 100), []);
 
     log.propose(2, Change::DepartedTold { end: u64::MAX });
     let lost = [1, 2].map(|n| Change::SessionDestroy { session: session(n) });
     assert_eq!(log.state.sessions_to_free(0, 0, 100), lost);
     assert_eq!(log.state.sessions_to_free(0, 5 * each, 100), lost[..1]);
     assert_eq!(log.state.sessions_to_free(0, 6 * each, 100), []);
+    assert_eq!(log.state.sessions_to_free(59_999, u64::MAX, 100), []);
+    assert_eq!(log.state.sessions_to_free(60_000, u64::MAX, 100), lost, "also with free memory");
     for change in lost {
         log.propose(2, change);
     }

@@ -17,8 +17,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How many sessions end with one entry.
 const SESSIONS_AT_ONCE: usize = 1000;
 
-/// Ends sessions that nobody has used for a long time. Above half of `session.max_total_bytes`,
-/// also ends those of the connections of dead nodes, and then empty ones.
+/// Ends sessions that nobody has used for a long time, and those of the connections of dead nodes.
+/// Above half of `session.max_total_bytes`, ends the latter sooner, and then empty ones.
 pub(super) async fn expire_sessions(shared: &RaftShared) {
     let mut ticks = every(INTERVAL);
     loop {
