@@ -73,7 +73,10 @@ settings! {
     "cluster.seeds" => base.cluster.seeds,
         bounds = "at least one if `cluster.bootstrap_expect` is more than 1";
     /// Number of nodes that [form a new cluster](deploy.md#form-a-cluster). The same on every node
-    "cluster.bootstrap_expect" => base.cluster.bootstrap_expect, bounds = "1 to 64";
+    "cluster.bootstrap_expect" => base.cluster.bootstrap_expect,
+        bounds = "1 to 64",
+        default = "1; none if a seed is a DNS name",
+        listed = |config| Some(config.base.cluster.bootstrap_expect).filter(|it| *it > 0).into();
     /// A node that is silent for this long, plus `cluster.stall_grace`, is declared dead
     "cluster.lease" => base.cluster.lease,
         bounds = "`1s` to `1h`; at least twice `raft.election_timeout_max`";

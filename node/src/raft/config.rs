@@ -19,7 +19,9 @@ pub struct ClusterConfig {
     pub advertise: Option<String>,
     /// gRPC addresses of nodes to ask for the cluster. The list may include this node.
     pub seeds: Vec<String>,
-    /// How many nodes with empty disks must see each other to form a new cluster.
+    /// How many nodes with empty disks must see each other to form a new cluster. Zero means
+    /// that it is not set: the node then forms a cluster alone, unless a seed is a DNS name.
+    #[serde(deserialize_with = "node_count")]
     pub bootstrap_expect: usize,
     /// How long the leader may hear nothing from a node before it declares the node dead.
     #[serde(with = "humantime_serde")]
@@ -54,7 +56,7 @@ impl Default for ClusterConfig {
             address: "127.0.0.1:0".to_owned(),
             advertise: None,
             seeds: Vec::new(),
-            bootstrap_expect: 1,
+            bootstrap_expect: 0,
             lease: Duration::from_secs(3),
             max_feature_level: None,
             secret: Vec::new(),
@@ -65,6 +67,11 @@ impl Default for ClusterConfig {
             rebalance_after: None,
         }
     }
+}
+
+fn node_count<'de, D: Deserializer<'de>>(given: D) -> Result<usize, D::Error> {
+    let count = usize::deserialize(given)?;
+    if count == 0 { Err(de::Error::custom(BOOTSTRAP_BOUNDS)) } else { Ok(count) }
 }
 
 fn duration_or_never<'de, D: Deserializer<'de>>(given: D) -> Result<Option<Duration>, D::Error> {
@@ -189,6 +196,7 @@ const LONGEST_SILENCE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// No cluster needs more nodes than this to form.
 const MAX_BOOTSTRAP: usize = 64;
+const BOOTSTRAP_BOUNDS: &str = "must be from 1 to 64";
 
 const MAX_THREADS: usize = 1024;
 
@@ -198,7 +206,28 @@ const MAX_SNAPSHOT_INTERVAL: u64 = 1_000_000_000;
 impl ClusterConfig {
     /// Whether the node at `address` knows no other node, and forms a cluster by itself.
     pub(crate) fn is_single_node(&self, address: &str) -> bool {
-        self.bootstrap_expect == 1 && self.seeds.iter().all(|seed| seed == address)
+        self.founders() == 1 && self.seeds.iter().all(|seed| seed == address)
+    }
+
+    /// How many nodes form a new cluster.
+    pub(crate) fn founders(&self) -> usize {
+        self.bootstrap_expect.max(1)
+    }
+
+    /// Whether a seed is a DNS name, other than the `address` of this node. Such a name may not
+    /// list all nodes yet.
+    pub(crate) fn has_dns_seed(&self, address: &str) -> bool {
+        self.seeds.iter().any(|seed| {
+            seed != address
+                && !seed.starts_with("localhost:")
+                && seed.parse::<std::net::SocketAddr>().is_err()
+        })
+    }
+
+    /// Whether the node at `address` may only join a cluster. If each node saw only itself behind a
+    /// DNS name, each would form its own cluster.
+    pub(crate) fn may_only_join(&self, address: &str) -> bool {
+        self.bootstrap_expect == 0 && self.has_dns_seed(address)
     }
 
     /// The highest feature level that this node agrees to.
@@ -224,10 +253,9 @@ impl ClusterConfig {
             let problem = format!("{seed:?} is not host:port, such as 10.0.0.1:5001");
             require(is_host_port(seed), "cluster.seeds", problem)?;
         }
-        let is_count = (1..=MAX_BOOTSTRAP).contains(&self.bootstrap_expect);
-        require(is_count, "cluster.bootstrap_expect", "must be from 1 to 64")?;
+        require(self.founders() <= MAX_BOOTSTRAP, "cluster.bootstrap_expect", BOOTSTRAP_BOUNDS)?;
         require(
-            self.bootstrap_expect == 1 || !self.seeds.is_empty(),
+            self.founders() == 1 || !self.seeds.is_empty(),
             "cluster.seeds",
             "must name the nodes to form a cluster with",
         )?;
@@ -361,6 +389,19 @@ mod tests {
             |config: RaftConfig| clusters.each_ref().map(|c| config.own_threads(c, "n1:1"));
         assert_eq!(threads(RaftConfig::default()), [0, 0, 1, 1]);
         assert_eq!(threads(RaftConfig { threads: Some(2), ..RaftConfig::default() }), [2; 4]);
+    }
+
+    #[test]
+    fn only_a_dns_seed_needs_the_number_of_founders() {
+        let may_only_join = |seed: &str, bootstrap_expect| {
+            let seeds = vec!["10.0.0.2:1".to_owned(), seed.to_owned()];
+            ClusterConfig { seeds, bootstrap_expect, ..ClusterConfig::default() }
+                .may_only_join("n1:1")
+        };
+        assert_eq!([0, 1, 3].map(|count| may_only_join("nodes:1", count)), [true, false, false]);
+        for seed in ["10.0.0.1:1", "[fd00::1]:1", "localhost:1", "n1:1"] {
+            assert!(!may_only_join(seed, 0), "{seed}");
+        }
     }
 
     #[test]

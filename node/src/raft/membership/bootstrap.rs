@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use flotilla_proto::raft as proto;
@@ -49,6 +48,10 @@ const NO_LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// For how many leases an empty node waits for a cluster without a quorum, before it reports that.
 const LEASES_UNTIL_REPORT: u32 = 3;
+
+const NEEDS_COUNT: &str = "this node has found no cluster, and forms none, because a seed is a DNS \
+    name and cluster.bootstrap_expect is not set. Set it to the number of nodes that form the \
+    cluster, such as 3, or to 1 for a single node";
 
 /// What an empty node remembers between its attempts to find or form a cluster.
 #[derive(Default)]
@@ -179,6 +182,12 @@ async fn find_or_form_cluster(shared: &RaftShared, attempts: &mut Attempts) {
         FormingStep::Join { cluster, node, address } => {
             join_existing(shared, cluster, node, &address).await
         }
+        FormingStep::Form(_) if local.may_only_join => {
+            shared.outputs.set_failure(NEEDS_COUNT.to_owned());
+            // `Raft::failed` reports the cause, and the node exits.
+            let _ = shared.consensus.shutdown().await;
+            Ok(())
+        }
         FormingStep::Form(members) => begin_forming(shared, members).await,
         FormingStep::Resume => {
             let since = *forming_since.get_or_insert_with(Instant::now);
@@ -211,8 +220,6 @@ fn may_take_step(
     single_since: &mut Option<Instant>,
 ) -> bool {
     let is_single = matches!(step, FormingStep::Form(members) if members.len() == 1);
-    let is_name =
-        |seed: &String| *seed != shared.member.address && seed.parse::<SocketAddr>().is_err();
     if !is_single {
         *single_since = None;
         return true;
@@ -230,7 +237,7 @@ fn may_take_step(
             return false;
         }
     }
-    waited >= DNS_SETTLE_TIME || !shared.cluster.seeds.iter().any(is_name)
+    waited >= DNS_SETTLE_TIME || !shared.cluster.has_dns_seed(&shared.member.address)
 }
 
 /// Whether other nodes may know the address of this one from an earlier process.
@@ -255,7 +262,8 @@ pub(super) async fn own_report(shared: &RaftShared) -> OwnReport {
         member: shared.member.clone(),
         cluster: identity.cluster,
         founder: identity.founder,
-        expect: shared.cluster.bootstrap_expect,
+        expect: shared.cluster.founders(),
+        may_only_join: shared.cluster.may_only_join(&shared.member.address),
     }
 }
 

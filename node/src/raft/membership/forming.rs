@@ -52,6 +52,8 @@ pub(super) struct OwnReport {
     pub(super) founder: NodeId,
     /// How many nodes form a cluster (`cluster.bootstrap_expect`).
     pub(super) expect: usize,
+    /// The node exits instead of founding a cluster, because that setting is missing.
+    pub(super) may_only_join: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -145,7 +147,14 @@ mod tests {
     }
 
     fn local(node: NodeId) -> OwnReport {
-        OwnReport { node, member: member(node), cluster: 0, founder: 0, expect: 3 }
+        OwnReport {
+            node,
+            member: member(node),
+            cluster: 0,
+            founder: 0,
+            expect: 3,
+            may_only_join: false,
+        }
     }
 
     fn report(node: NodeId, seen: &[NodeId]) -> PeerReport {

@@ -105,6 +105,25 @@ async fn first_node_without_its_data_joins_again_or_says_that_there_are_two_clus
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn node_with_a_dns_seed_and_no_number_of_founders_joins_but_forms_no_cluster() {
+    let mut machines = Machines::new(3, 1).await;
+    let member = machines.start_all().await.remove(0);
+    // The system's resolver reads this name as 127.0.0.1, without asking a server.
+    let names: Vec<_> = machines.seeds.iter().map(|it| format!("127.1:{}", it.port())).collect();
+    let mut start = async |machine, seed: &String| {
+        let mut options = machines.options(machine, Dialer::tcp());
+        options.cluster.seeds = vec![seed.clone()];
+        options.cluster.bootstrap_expect = 0;
+        TestNode::start(options, machines.listener(machine).await).await
+    };
+    let (joining, alone) = (start(1, &names[0]).await, start(2, &names[2]).await);
+    joining.ready().await;
+    assert_eq!(joining.raft.cluster_id(), member.raft.cluster_id());
+    let reason = tokio::time::timeout(TEST_TIMEOUT, alone.raft.failed()).await.unwrap();
+    assert!(reason.contains("cluster.bootstrap_expect is not set"), "{reason}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn seeds_of_two_clusters_are_reported_by_an_empty_node_and_by_both_clusters() {
     let mut machines = Machines::new(3, 1).await;
     let seeds: Vec<String> = machines.seeds[..2].iter().map(ToString::to_string).collect();

@@ -19,6 +19,9 @@ pub(super) fn awaited(
             let awaited = if has_quorum { "to admit it" } else { "to get a quorum" };
             format!("the cluster of the node at {address} {awaited}")
         }
+        FormingStep::Form(_) | FormingStep::Wait if local.may_only_join && local.cluster == 0 => {
+            "a cluster at its seeds. To form a new one, set cluster.bootstrap_expect".to_owned()
+        }
         FormingStep::Form(members) if members.len() == 1 => {
             "a sign of other nodes, before it founds a cluster alone".to_owned()
         }
@@ -104,9 +107,17 @@ mod tests {
 
     #[test]
     fn each_wait_of_an_empty_node_names_what_is_missing() {
-        let empty = OwnReport { node: 2, member: member(2), cluster: 0, founder: 0, expect: 3 };
+        let empty = OwnReport {
+            node: 2,
+            member: member(2),
+            cluster: 0,
+            founder: 0,
+            expect: 3,
+            may_only_join: false,
+        };
         let pledged = OwnReport { cluster: 9, founder: 1, ..empty.clone() };
         let single = OwnReport { expect: 1, ..empty.clone() };
+        let joining = OwnReport { may_only_join: true, ..single.clone() };
         let all = [1, 2, 3];
         let founder = PeerReport { cluster: 9, ..report(1, &all) };
         let formed = PeerReport { formed: true, ..founder.clone() };
@@ -117,6 +128,7 @@ mod tests {
             (&empty, vec![report(1, &all), report(3, &all)], "n1 to found the cluster"),
             (&empty, vec![founder.clone()], "the cluster that n1 has agreed to join"),
             (&empty, vec![formed], "the cluster of the node at host:1 to get a quorum"),
+            (&joining, vec![], "a cluster at its seeds. To form a new one, set cluster.bootstrap_"),
             (&single, vec![], "all seeds to respond"),
             (&pledged, vec![founder], "n1 to start the new cluster"),
             (&pledged, vec![], "the cluster that it has agreed to join, but"),
