@@ -96,12 +96,14 @@ impl SettingsReport {
         });
         let trial = trial.transpose()?;
         let options_file = trial.as_ref().map(|options| options.path.clone());
+        // `flotilla try` previews production, so it turns on no feature that the settings lack.
+        let adds_features = trial.is_none();
         let development = Development {
             token_secret_file: (has_tokens && lacks("auth.secrets"))
                 .then(|| dir.join(TOKEN_SECRET)),
             shows_password: lacks("admin_ui.password"),
             has_preset_apps: lacks("apps"),
-            has_preset_namespaces: has_tokens && lacks("auth.namespaces"),
+            has_preset_namespaces: adds_features && has_tokens && lacks("auth.namespaces"),
             has_preset_log_filter: lacks("log.filter"),
             own_worker_timeout: own.config.base.gateway.worker_timeout,
             member: flags.member.clone(),
@@ -116,7 +118,7 @@ impl SettingsReport {
             // A worker may stand at a breakpoint.
             (lacks("gateway.worker_timeout"), "gateway.worker_timeout", "1h".to_owned()),
             (lacks("push.address"), "push.address", "127.0.0.1:7001".to_owned()),
-            (lacks("presence.rooms"), "presence.rooms", "user:*".to_owned()),
+            (adds_features && lacks("presence.rooms"), "presence.rooms", "user:*".to_owned()),
             (development.has_preset_log_filter, "log.filter", LOG_FILTER.to_owned()),
             (development.shows_password, "admin_ui.password_file", path(ADMIN_PASSWORD)),
             (development.has_preset_namespaces, "auth.namespaces", "*".to_owned()),

@@ -10,6 +10,8 @@ const { isMainThread } = require("node:worker_threads");
 const { FLOTILLA_TRY_FOLDER: FOLDER, FLOTILLA_TRY_OPTION: OPTION } = process.env;
 // An ES bundle has no `__dirname`.
 const REGISTER = typeof __dirname === "string" ? join(__dirname, "..", "register.js") : "";
+// Node.js ignores the options in the file of such a flag while NODE_OPTIONS is set.
+const READS_OPTIONS_FILE = /^--(env|(experimental-(default-)?)?config)-file/;
 
 /** @typedef {Record<string, string | undefined>} Variables */
 
@@ -52,8 +54,7 @@ function hookChildren() {
   const { spawn } = prototype;
   prototype.spawn = function (/** @type {{ file: string, args: string[], envPairs?: string[] }} */ options) {
     const { file, args, envPairs = [] } = options;
-    // Node.js ignores the NODE_OPTIONS of an --env-file while that variable is set.
-    const hasFlag = /^node(\.exe)?$/.test(basename(file)) && args.some((it) => String(it).startsWith("--env-file"));
+    const hasFlag = /^node(\.exe)?$/.test(basename(file)) && args.some((it) => READS_OPTIONS_FILE.test(it));
     const given = Object.fromEntries(envPairs.map((pair) => pair.split(/(?<=.)=(.*)/s)));
     return spawn.call(this, {
       ...options,

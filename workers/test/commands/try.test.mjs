@@ -222,7 +222,8 @@ describe("an application on the cluster", { concurrency: 2 }, () => {
     const settings = '[auth]\nnamespaces = ["*"]\n';
     const folder = project({ "server.js": SERVER, "flotilla/settings.toml": settings });
     const port = await reservedPort(t);
-    const trial = start(t, folder, ["node", "server.js"], { env: { PORT: `${port}` } });
+    const push = `127.0.0.1:${await reservedPort(t)}`;
+    const trial = start(t, folder, ["node", "server.js"], { env: { PORT: `${port}`, FLOTILLA_PUSH__ADDRESS: push } });
     const nodesUrl = await trial.url();
     const secretFile = trial.printed(/Tokens .* in (\S+)/);
     const token = signToken(fs.readFileSync(join(folder, secretFile), "utf8"), { sub: "7" });
@@ -231,6 +232,11 @@ describe("an application on the cluster", { concurrency: 2 }, () => {
       await connect(t, url, { auth: { token } });
       await assert.rejects(connect(t, url), ({ data }) => data.code === "NoToken");
     }
+    const members = await fetch(`http://${push}/v1/members`, {
+      method: "POST",
+      body: JSON.stringify({ rooms: ["user:7"] }),
+    });
+    assert.match(await members.text(), /presence\.rooms/, "production has no presence with these settings");
     assert.equal(fs.readFileSync(join(folder, "flotilla/settings.toml"), "utf8"), settings);
     assert.doesNotMatch(trial.output, /Wrote/);
   });
@@ -297,6 +303,26 @@ describe("an application on the cluster", { concurrency: 2 }, () => {
       const trial = start(t, join(folder, "a\\b"), command.split(" "));
       await connect(t, await trial.url());
       assert.match(trial.output, /^options: --require \.\/setup\.js true$/m);
+    });
+  }
+
+  for (const [how, command, script] of [
+    ["the command", "node --config-file=node.config.json server.js"],
+    ["a script", "npm start", "node --experimental-default-config-file server.js"],
+    ["a child process", "node launcher.js"],
+  ]) {
+    test(`keeps the preloads in the configuration file of ${how}`, async (t) => {
+      const child = '["--experimental-config-file=node.config.json", "server.js"]';
+      const folder = project({
+        "server.js": `console.log("is set up:", globalThis.isSetUp);${SERVER}`,
+        "setup.js": "globalThis.isSetUp = true;",
+        "node.config.json": JSON.stringify({ nodeOptions: { require: ["./setup.js"] } }),
+        "launcher.js": `require("node:child_process").spawn(process.execPath, ${child}, { stdio: "inherit" })`,
+        "package.json": JSON.stringify({ scripts: { start: script } }),
+      });
+      const trial = start(t, folder, command.split(" "));
+      await connect(t, await trial.url());
+      assert.match(trial.output, /^is set up: true$/m);
     });
   }
 

@@ -110,7 +110,7 @@ impl Launch {
                     command.env("PATH", path_with_stand_in(folder, register, &option)?);
                 }
                 let is_node = Path::new(&self.program).file_stem().is_some_and(|it| it == "node");
-                if is_node && self.arguments.iter().any(|it| reads_env_file(it)) {
+                if is_node && self.arguments.iter().any(|it| reads_options_file(it)) {
                     command.arg("--require").arg(register);
                 } else {
                     options.push(&option);
@@ -129,9 +129,16 @@ impl Launch {
     }
 }
 
-/// Node.js ignores the `NODE_OPTIONS` of such a file while that variable is set.
-fn reads_env_file(argument: &OsStr) -> bool {
-    argument.to_string_lossy().starts_with("--env-file")
+/// Whether this flag makes Node.js read options from a file. The environment variable
+/// `NODE_OPTIONS` would replace them. `node.sh` and `trial.js` have the same list.
+fn reads_options_file(argument: &OsStr) -> bool {
+    const FLAGS: [&str; 4] = [
+        "--env-file",
+        "--config-file",
+        "--experimental-config-file",
+        "--experimental-default-config-file",
+    ];
+    FLAGS.iter().any(|flag| argument.to_string_lossy().starts_with(flag))
 }
 
 /// Writes `node.sh` into `folder`, and returns a `PATH` that begins with it.

@@ -10,8 +10,11 @@ PATH=${PATH%:}
 
 case ${NODE_OPTIONS-} in
     *"$option"*)
-        # Node.js ignores the NODE_OPTIONS of an --env-file while that variable is set.
-        case $* in *--env-file*) ;; *) exec node "$@" ;; esac
+        # Node.js ignores the options in such a file while NODE_OPTIONS is set.
+        case $* in
+            *--env-file* | *--config-file* | *--experimental-config-file* | *--experimental-default-config-file*) ;;
+            *) exec node "$@" ;;
+        esac
         NODE_OPTIONS=${NODE_OPTIONS%%"$option"*}${NODE_OPTIONS#*"$option"}
         [ -n "$NODE_OPTIONS" ] || unset NODE_OPTIONS
         ;;
