@@ -202,7 +202,8 @@ describe(
           write("variables", [...wrong, ...right].join("\n"));
           await paste("cp -R flotilla pasted; cp variables pasted/app.env; scp -r pasted root@10.0.0.1:; rm -r pasted");
           const output = await runFailing(shell, "ssh root@10.0.0.1 pasted/install --app-only");
-          assert.deepEqual(output.match(/(?<=warning: app\.env:)\d+/g), ["1", "2", "3", "4", "5", "6", "7", "8"]);
+          assert.deepEqual(output.match(/(?<=^app\.env:)\d+/gm), ["1", "2", "3", "4", "5", "6", "7", "8"]);
+          assert.match(output, /correct these lines first/);
           assert.doesNotMatch(output, /hidden/);
         },
       );

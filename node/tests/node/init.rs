@@ -642,3 +642,47 @@ fn overridden_secret_gets_a_notice_with_both_places_and_no_value() {
         assert_eq!(stdout(checked), "the settings are right\n");
     }
 }
+
+#[test]
+fn deploy_rejects_values_that_systemd_would_change_before_it_contacts_a_machine() {
+    let project = Project::new();
+    project.init(&CLUSTER);
+    let check = |script: &[&str], variables: &str| {
+        project.write("app.env", &format!("# A comment\nFIRST=1\n{variables}\n"));
+        let mut command = Command::new("bash");
+        // Without `copy`, the script cannot reach a machine.
+        project.write("copy", "exit 1");
+        let output = command.args(script).current_dir(project.0.path().join("flotilla")).output();
+        let output = output.unwrap();
+        (output.status.success(), String::from_utf8(output.stderr).unwrap())
+    };
+    for (line, advice) in [
+        (r"KEY=hidden\nhidden", r"single quotes: KEY='one\two'"),
+        (r#"KEY="\\hidden""#, "single quotes: KEY="),
+        ("KEY=\"hidden\n\\$hidden\"", "single quotes: KEY="),
+        (r#"KEY="hidden" hidden"#, "single quotes: KEY="),
+        ("KEY=hidden # text", "on its own line"),
+        ("KEY='hidden' # text", "on its own line"),
+        ("KEY='hidden\nOTHER=1", "quote is not closed"),
+        ("export KEY=hidden", "Remove 'export'"),
+        ("\u{feff}KEY=hidden", "byte order mark"),
+    ] {
+        let (passes, error) = check(&["deploy"], line);
+        assert!(
+            !passes && error.starts_with("app.env:3: ") && !error.contains("hidden"),
+            "{error}"
+        );
+        assert_has(&error, advice);
+        assert_has(&error, "No machine was changed");
+    }
+    let unchanged = [
+        r"A='one\ntwo # three'",
+        "A='one\nexport B=\\two'",
+        r#"A="one\two \"three\"""#,
+        r#"A="it's \\ one""#,
+        r#"A={"b": "c"}"#,
+        "A=#fff\r",
+    ];
+    let checked = check(&["check-variables.sh", "app.env", "secrets.env"], &unchanged.join("\n"));
+    assert_eq!(checked, (true, String::new()));
+}

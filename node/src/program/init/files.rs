@@ -121,6 +121,7 @@ pub(super) fn write_cluster(
     let scripts = [
         ("install", include_str!("templates/install")),
         ("releases.sh", include_str!("templates/releases.sh")),
+        ("check-variables.sh", include_str!("templates/check-variables.sh")),
         ("uninstall", include_str!("templates/uninstall")),
         ("copy", include_str!("templates/copy")),
         ("deploy", include_str!("templates/deploy")),
