@@ -191,6 +191,8 @@ test("flotilla push prints the answer, or the error", () => {
     return `${status} ${stdout}${stderr}`;
   };
   assert.equal(push(KEY, "disconnect", "-"), "0 {}\n");
+  const withKey = () => push(KEY, "emit", '{"to": {"rooms": ["nobody"]}, "event": "e"}', "--idempotency-key", "zoë-81");
+  assert.deepEqual([withKey(), withKey()], ["0 {}\n", '0 {"repeated":true}\n']);
   assert.match(push(KEY, "emit", "-"), /^1 flotilla: 400 BadRequest: event: is missing/);
   assert.match(push("", "emit", "{}"), /^1 flotilla: 401 BadKey.*FLOTILLA_PUSH_KEY/);
   assert.match(push(KEY, "emit", "{}", "--url", nodes[0].addresses.admin), /^1 .*is not the push\.address/);

@@ -50,11 +50,12 @@ pub(super) fn push(call: PushCall) -> Result<(), Failure> {
     let scheme = if url.contains("://") { "" } else { "http://" };
     let mut request = Request::post(format!("{scheme}{url}/v1/{}", call.call))
         .header(CONTENT_TYPE, "application/json");
+    // As strings, header values could have only ASCII.
     if let Some(key) = variable(KEY_VARIABLE) {
-        request = request.header(AUTHORIZATION, format!("Bearer {}", key.trim()));
+        request = request.header(AUTHORIZATION, format!("Bearer {}", key.trim()).into_bytes());
     }
     if let Some(key) = call.idempotency_key {
-        request = request.header("idempotency-key", key);
+        request = request.header("idempotency-key", key.into_bytes());
     }
     let mut body = call.json.into_bytes();
     if body == b"-" {

@@ -50,7 +50,7 @@ impl Client {
         let url = format!("ws://{address}/socket.io/?{query}&transport=websocket");
         let mut request = url.into_client_request().unwrap();
         for (name, value) in headers {
-            request.headers_mut().append(*name, value.parse().unwrap());
+            request.headers_mut().append(*name, value.as_bytes().try_into().unwrap());
         }
         let (mut stream, response) =
             tokio_tungstenite::client_async(request, stream).await.unwrap();

@@ -477,6 +477,18 @@ async fn request_knows_the_handshake_and_the_application() {
 }
 
 #[tokio::test]
+async fn request_has_headers_beyond_ascii() {
+    let (node, _routes) = start_routes(|app| {
+        app.route("city", async |req: Request| req.io().respond(&req.cookie("city"))).unwrap();
+    })
+    .await;
+    let headers = [("cookie", "city=München")];
+    let (mut client, _) = Client::open_by(node.node.addresses().listen, "EIO=4", &headers).await;
+    client.connect("/", "").await;
+    assert_eq!(ask(&mut client, r#"["city"]"#).await, r#"["München"]"#);
+}
+
+#[tokio::test]
 async fn route_reaches_other_namespaces_through_the_server_object() {
     let (node, routes) = start_routes(|app| {
         app.route("tell", async |req: Request| {

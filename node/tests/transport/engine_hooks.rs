@@ -66,7 +66,7 @@ async fn application_adds_headers_to_the_first_and_to_every_response() {
     let node = Node::start().await;
     let engine = &node.echo.engine;
     engine.on_initial_headers(|headers: &mut HeaderMap, request: &Parts| {
-        headers.insert("x-first", HeaderValue::from_str(request.method.as_str()).unwrap());
+        headers.insert("x-first", request.method.as_str().parse().unwrap());
     });
     engine.on_headers(|headers: &mut HeaderMap, _request: &Parts| {
         headers.insert("x-each", HeaderValue::from_static("yes"));
@@ -180,7 +180,7 @@ async fn middleware_comes_first_and_in_order() {
     engine.with(async |mut exchange: Exchange| {
         tokio::task::yield_now().await;
         let user = exchange.request.extensions.get::<User>().unwrap();
-        let user = HeaderValue::from_str(&user.0).unwrap();
+        let user = HeaderValue::from_bytes(user.0.as_bytes()).unwrap();
         exchange.headers.insert("x-user", user);
         Ok(exchange)
     });

@@ -308,7 +308,7 @@ fn handshake_headers(socket: &Socket) -> HeaderMap {
     for (name, value) in &socket.handshake().headers {
         // The handshake's headers came from an HTTP request, so they are valid.
         if let (Ok(name), Ok(value)) =
-            (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_str(value))
+            (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_bytes(value.as_bytes()))
         {
             headers.append(name, value);
         }

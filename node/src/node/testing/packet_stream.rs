@@ -37,7 +37,8 @@ impl PacketStream {
         let mut request = url.into_client_request().map_err(TestError::connection)?;
         for (name, value) in headers {
             let name: HeaderName = name.parse().map_err(TestError::connection)?;
-            request.headers_mut().insert(name, value.parse().map_err(TestError::connection)?);
+            let value = http::HeaderValue::from_bytes(value.as_bytes());
+            request.headers_mut().insert(name, value.map_err(TestError::connection)?);
         }
         let stream = TcpStream::connect(address).await.map_err(TestError::connection)?;
         stream.set_nodelay(true).map_err(TestError::connection)?;

@@ -63,7 +63,8 @@ mod tests {
     use super::*;
 
     fn cookies(values: &[&str]) -> HeaderMap {
-        let pairs = values.iter().map(|value| (header::COOKIE, HeaderValue::from_str(value)));
+        let pairs =
+            values.iter().map(|value| (header::COOKIE, HeaderValue::from_bytes(value.as_bytes())));
         pairs.map(|(name, value)| (name, value.unwrap())).collect()
     }
 
