@@ -60,11 +60,11 @@ test("the log names the call of a response whose join has failed", async (t) => 
   site.backend.onEvent = ({ socket }, response) => {
     const to = { rooms: [socket] };
     const calls = [{ emit: { ...note(to, "first"), volatile: true } }, { emit: note(to, "second") }];
-    answer(response, { calls: [...calls, { join: { to, rooms: range(4096).map(String) } }], ack: ["done"] });
+    answer(response, { calls: [...calls, { join: { to, rooms: range(16_384).map(String) } }], ack: ["done"] });
   };
   const client = await site.connect(node, "7");
   assert.equal(await client.emitWithAck("say"), "done");
-  await node.until("the warning", () => /WARN.*too many rooms.*calls=\[2\] sockets=1 max_rooms=4096/.test(node.output));
+  await node.until("the warning", () => /WARN.*too many rooms.*calls=\[2\] sockets=1 max_rooms=16384/.test(node.output));
 });
 
 test("a socket has one request at a time, in order, and a hanging one holds up no other socket", async (t) => {

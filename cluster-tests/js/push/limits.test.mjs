@@ -10,14 +10,14 @@ import { until } from "../lib/until.mjs";
 import { SETTINGS, connect, note, ok, open, start, tokenFor } from "./push.mjs";
 
 /** With the room of its user, a socket in these rooms can join no other. */
-const ALL_ROOMS = Array.from({ length: 4095 }, (_, number) => `room ${number}`);
+const ALL_ROOMS = Array.from({ length: 16_383 }, (_, number) => `room ${number}`);
 const everyone = { everyone: true };
 
 /** Connects a client to each node. Only the last one can join a further room. */
-async function fillRooms(t, nodes) {
+async function fillRooms(t, nodes, rooms = ALL_ROOMS) {
   const clients = await Promise.all(nodes.map((node, sub) => connect(t, node, { sub })));
   const to = { rooms: clients.slice(0, -1).map(({ id }) => id) };
-  assert.deepEqual(await ok(nodes.at(-1), "join", { to, rooms: ALL_ROOMS }), {});
+  assert.deepEqual(await ok(nodes.at(-1), "join", { to, rooms }), {});
   return clients;
 }
 
@@ -57,7 +57,7 @@ test("the response names each join that has left out sockets", async (t) => {
   const join = (to, room) => ({ to, rooms: [room] });
   const single = await ok(node, "join", join(everyone, "last"));
   assert.deepEqual(single.failed_joins, [{ call: 0, sockets: 2 }]);
-  assert.match(single.hint, /more than 4096 rooms/);
+  assert.match(single.hint, /limit of rooms \(at most 16384\)/);
   const { sockets } = await ok(node, "sockets", { to: { rooms: ["last"] } });
   assert.deepEqual(
     sockets.map(({ id }) => id),
@@ -76,7 +76,7 @@ test("the response names each join that has left out sockets", async (t) => {
     { call: 1, sockets: 1 },
     { call: 4, sockets: 2 },
   ]);
-  assert.match(batch.hint, /2\^53.*more than 4096 rooms/);
+  assert.match(batch.hint, /2\^53.*limit of rooms \(at most 16384\)/);
 });
 
 test("a failed join is reported beside nodes of the last release, and all have the same state", async (t) => {
@@ -86,7 +86,8 @@ test("a failed join is reported beside nodes of the last release, and all have t
   const cluster = new Cluster(programs);
   t.after(() => cluster.stop());
   const { nodes } = await cluster.start(3, { ...SETTINGS, "raft.durability": "os" });
-  await fillRooms(t, nodes);
+  // Below feature level 12, a socket can be in 4,096 rooms.
+  await fillRooms(t, nodes, ALL_ROOMS.slice(0, 4095));
   const response = await ok(nodes[2], "join", { to: everyone, rooms: ["last"] });
   assert.deepEqual(response.failed_joins, [{ call: 0, sockets: 2 }]);
   await ok(nodes[0], "join", { to: everyone, rooms: ["other"] });

@@ -124,7 +124,7 @@ test("beside a Node.js worker", async (t) => {
     const to = { rooms: clients.slice(0, 3).map(({ id }) => id) };
     // These sockets are in the room of their user and in `fullRoom`, and perhaps in those of earlier attempts.
     const [{ rooms: present }] = (await ok(nodes[0], "sockets", { to })).sockets;
-    const rooms = range(4096 - present.filter((room) => !to.rooms.includes(room)).length).map(String);
+    const rooms = range(16_384 - present.filter((room) => !to.rooms.includes(room)).length).map(String);
     assert.deepEqual(await ok(nodes[0], "join", { to, rooms }), {});
     const response = await ok(nodes[1], "join", { to: EVERYONE, rooms: ["last"] });
     assert.deepEqual(response.failed_joins, [{ call: 0, sockets: 3 }]);

@@ -55,6 +55,7 @@ mod placement;
 mod planted;
 mod protocol;
 mod report;
+mod room_limits;
 mod router;
 #[cfg(feature = "planted-bugs")]
 pub(crate) mod simulated;

@@ -15,7 +15,7 @@ use super::config::Scope;
 use super::fields::{Field, fields, list, object, text};
 use crate::adapter::MAX_ROOM_NAME_BYTES;
 use crate::protocol::socketio::{Elements, MAX_DEPTH, PacketLimits, Payload, ProtocolError};
-use crate::server::auth::USER_KEY;
+use crate::server::auth::{MAX_TOKEN_ROOMS, USER_KEY};
 use crate::server::{Io, check_event};
 use crate::state::{MAX_USER_BYTES, Namespace, SessionEdit, SessionFilter, SocketId, Target};
 use crate::util::errors::ErrorKind;
@@ -24,7 +24,7 @@ use crate::util::metrics::push_metrics::{CallName, ErrorCode};
 /// The limit for the calls of a batch, the keys to remove, the rooms of `members`, and a page.
 const MAX_ITEMS: usize = 1000;
 /// A socket cannot be in more rooms.
-const MAX_JOINED_ROOMS: usize = 4096;
+const MAX_JOINED_ROOMS: usize = crate::state::MAX_ROOMS;
 /// A caller cannot split a target: a client in rooms of two parts would get the packet twice.
 const MAX_TARGET_ROOMS: usize = 100_000;
 const MAX_FILTER_KEYS: usize = 16;
@@ -244,6 +244,7 @@ fn reconnect(json: &str) -> Result<(Recipients, Write), CallError> {
 
 fn revoke(json: &str) -> Result<(Recipients, Write), CallError> {
     let [sub, login] = fields(json, ["sub", "login"])?;
+    login.refuse_null("name the login, or leave the key out to revoke all logins of the user")?;
     let namespace = Namespace::from_static("/");
     let nobody =
         Recipients { namespace, target: None, is_for_everyone: false, names_namespace: false };
@@ -375,8 +376,10 @@ pub(super) fn writes(json: &str) -> Result<Vec<(Recipients, Write)>, CallError> 
 fn token(json: &str) -> Result<Call, CallError> {
     let [sub, session, joined, may_join, expires_in, login] =
         fields(json, ["sub", "session", "rooms", "may_join", "expires_in", "login"])?;
-    let texts =
-        |json| rooms(json).map(|names| names.iter().map(|name| Value::from(&**name)).collect());
+    let texts = |json| {
+        let names = list(json, MAX_TOKEN_ROOMS, room_name)?;
+        Ok(names.iter().map(|name| Value::from(&**name)).collect())
+    };
     let claims = [
         ("sub", Some(sub.required(user)?.into())),
         ("login", login.optional(user)?.map(Value::from)),

@@ -100,7 +100,7 @@ impl<'a> Field<'a> {
         self.json == Some("null")
     }
 
-    /// For a field of a target in which `null` must not count as missing.
+    /// For a field that narrows whom a call affects, so that `null` must not count as missing.
     pub(super) fn refuse_null(self, fix: &str) -> Result<(), CallError> {
         if self.is_null() {
             let problem = format!("must not be null; {fix}");

@@ -109,7 +109,7 @@ impl Answer {
         if !self.failed_joins.is_empty() {
             self.fields.insert("failed_joins".to_owned(), json!(self.failed_joins));
             self = self.with_hint(&format!(
-                "a join has left out sockets that would be in more than {MAX_ROOMS} rooms"
+                "a join has left out sockets that would exceed the limit of rooms (at most {MAX_ROOMS})"
             ));
         }
         let fields = Value::Object(self.fields).to_string();

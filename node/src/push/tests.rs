@@ -66,7 +66,7 @@ fn compare(all: &Value, name: CallName, body: &Value, pointer: &str, schema: &Va
         }
         let inner = format!("{pointer}/{field}");
         // The long lists of a target take time, and all calls share their parser.
-        let is_tried = |max: &u64| *max < 10_000 || matches!(name, CallName::Emit);
+        let is_tried = |max: &u64| *max < 20_000 || matches!(name, CallName::Emit);
         if let Some(max) = property["maxItems"].as_u64().filter(is_tried) {
             let item =
                 body.pointer(&format!("{inner}/0")).cloned().unwrap_or_else(|| json!("AAAA"));
@@ -143,6 +143,13 @@ fn null_widens_the_target_of_no_call() {
             assert_eq!(message == "ok", allows_null, "{name:?} {field}: {message}");
         }
     }
+}
+
+#[test]
+fn null_as_the_login_does_not_widen_a_revocation() {
+    let message = parse(CallName::Revoke, &json!({"sub": "7", "login": null}));
+    assert!(message.starts_with("login: must not be null"), "{message}");
+    assert_eq!(parse(CallName::Revoke, &json!({"sub": "7"})), "ok");
 }
 
 #[test]

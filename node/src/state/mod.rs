@@ -96,6 +96,7 @@ pub(crate) use sessions::row::SessionRow;
 pub(crate) use sessions::{SESSION_TTL_MS, SOCKETLESS_SESSION_TTL_MS};
 pub use snapshot::DecodeError;
 pub use sockets::MAX_ROOMS;
+pub(crate) use sockets::{MAX_ROOM_NAMES_BYTES, max_rooms};
 pub(crate) use workers::{KeyPlace, bucket_of};
 
 use std::sync::Arc;

@@ -10,11 +10,11 @@ const { behindGate, dropsLateEmit, gate } = require("./life-cycle");
 const { readMembers } = require("./members");
 const { encode, payloadBytes } = require("./payload");
 const { compareByName, prepareForRooms } = require("./room-index");
-const { exceededLimit, roomName, roomNames } = require("./rooms");
+const { roomName, roomNames, splitNames } = require("./rooms");
 const { takeNotes } = require("./saved-data");
 const { filterOwnSockets, sessionsByHandshake } = require("./session-api");
 const { SENDER, handleOf, hookNamespace } = require("./socket");
-const { printNotice, warnOnce } = require("./warnings");
+const { printNotice } = require("./warnings");
 
 /** @import { Packet } from "./engine" */
 /** @import { SocketHandle } from "./handle" */
@@ -132,8 +132,7 @@ class ClusterAdapter extends Adapter {
       if (this.sids.has(id)) this.#index(id, new Set([...rooms].filter(isPresent)));
       return;
     }
-    const limit = exceededLimit(id, new Set(names), this.#roomsOf(id, rooms));
-    if (limit) return warnOnce(limit, `A join of the socket ${id} was refused with all its rooms, because ${limit}`);
+    this.#roomsOf(id, rooms);
     this.#sendChange(id, "join", names);
     super.addAll(id, rooms);
   }
@@ -161,7 +160,7 @@ class ClusterAdapter extends Adapter {
    */
   #sendChange(id, kind, names) {
     const handle = this.handles.get(id);
-    handle?.send(kind, names);
+    for (const part of splitNames(names)) handle?.send(kind, part);
     handle?.noteRoomChange();
     this.#worker.roomChanges.lastNamespace = this.nsp.name;
   }

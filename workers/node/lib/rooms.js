@@ -1,11 +1,10 @@
-// The names of rooms in the cluster, and the limits of a join.
+// The names of rooms in the cluster.
 "use strict";
 
 const { randomUUID } = require("node:crypto");
 const { warnOnce } = require("./warnings");
 
-const MAX_ROOMS = 4096;
-const MAX_NAME_BYTES = 4096;
+const MAX_FRAME_CHARS = 1 << 19;
 
 /** @type {WeakMap<object, string>} */
 const objectNames = new WeakMap();
@@ -47,20 +46,23 @@ function roomNames(rooms = []) {
 }
 
 /**
- * Applies the limits of the cluster, which refuses a join as a whole.
- * @param {string} id
- * @param {Set<string>} names without the id
- * @param {Set<unknown>} present the rooms that the socket has
- * @returns {string | undefined} the limit that the join exceeds
+ * Splits a long list of names, so that each part fits into a frame. The node must learn of a join that exceeds its
+ * limits, because it then disconnects the socket.
+ * @param {string[]} names
  */
-function exceededLimit(id, names, present) {
-  let count = present.size - (present.has(id) ? 1 : 0);
-  for (const name of names) {
-    if (present.has(name)) continue;
-    if (++count > MAX_ROOMS) return `a socket can be in at most ${MAX_ROOMS} rooms`;
-    if (Buffer.byteLength(name) > MAX_NAME_BYTES) return `a name can have at most ${MAX_NAME_BYTES} bytes`;
+function splitNames(names) {
+  const parts = [];
+  let start = 0;
+  let chars = 0;
+  for (let at = 0; at < names.length - 1; at++) {
+    chars += names[at].length + 1;
+    if (chars < MAX_FRAME_CHARS) continue;
+    parts.push(names.slice(start, at + 1));
+    start = at + 1;
+    chars = 0;
   }
-  return undefined;
+  parts.push(start === 0 ? names : names.slice(start));
+  return parts;
 }
 
-module.exports = { exceededLimit, roomName, roomNames };
+module.exports = { roomName, roomNames, splitNames };

@@ -104,7 +104,7 @@ class Registry:
             if self.get(socket.sid, socket.namespace) is not socket:
                 socket.first_rooms = [room for room in socket.first_rooms if room != name] + [name] * is_member
             elif name == socket.sid:
-                socket.own_room.note(is_member)
+                pass  # A socket is always in the room of its id.
             elif not is_member:
                 self.leave(socket, name)
             else:

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from flotilla_worker.connect_frame import Connect
-from flotilla_worker.guests import OwnRoom
 from flotilla_worker.life import SERVED, Effect, Fate, Life, Origin, Phase, fate
 from flotilla_worker.outbox import Outbox
 from flotilla_worker.payload import Payload, to_json
@@ -82,7 +81,6 @@ class Socket(Life):
         super().__init__(origin_of(connect), is_placed)
         # The emits of the `connect` handler, until the socket can receive them.
         self.held: list[Held] = []
-        self.own_room = OwnRoom(outbox, self.ref)
         # One item for each running handler of an event. Threads can share a list, but not a counter.
         self.running_handlers: list[str] = []
 

@@ -150,13 +150,10 @@ class Dispatcher:
                 # The socket's last event can be in the same message, and the client may recover.
                 self.save_data()
                 self._end_socket(socket, Cause.DISCONNECTED, reason)
-            case ["room", _, room, joined, *_] if room == socket.id:
-                socket.own_room.note(joined)
-            case ["room", _, room, joined, *_]:
+            case ["room", _, room, joined, *_] if room != socket.id:
                 (socket.rooms.add if joined else socket.rooms.discard)(room)
             case ["rooms", _, rooms, *_]:
                 socket.rooms = {socket.id, *rooms}
-                socket.own_room.note(socket.id in rooms)
             case ["session", _, session, *_]:
                 socket.session_copy.report(session)
 

@@ -9,7 +9,6 @@ from .auth import visible_auth
 from .confirmations import Confirmation, Confirmations
 from .connect_frame import Connect
 from .drains import Drains
-from .guests import OwnRoom
 from .late_emits import LateEmits
 from .life import GONE, Cause, Effect, Fate, Life, Origin, Phase, fate
 from .outbox import Outbox
@@ -59,8 +58,6 @@ class Socket:
         self.epoch: int | None = connect.connection.get("epoch")
         self.rooms: set[str] = {connect.sid, *connect.rooms}
         self._ref = connect.ref(reconnects=False)
-        self.own_room = OwnRoom(link.outbox, self._ref)
-        self.own_room.note(connect.sid in connect.rooms)
         self.data: dict[str, Any] = connect.data
         self.number: int = connect.number
         self.connection_number: int = connect.connection_number

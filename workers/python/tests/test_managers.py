@@ -93,7 +93,6 @@ def test_kept_manager_that_is_set_late_gets_the_rooms_and_replaces_the_earlier_o
     registry.mirror_into(earlier)
     socket = SimpleNamespace(sid="sid", eio_sid="eio", namespace="/", rooms={}, environ={}, origin=None)
     socket.first_rooms = ["sid", "lobby"]
-    socket.own_room = Mock()
     registry.add(socket)
 
     later = socketio.Manager()

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ask } from "../lib/clients.mjs";
 import { startCluster, until } from "../lib/cluster.mjs";
-import { connected, nextWarning, serve } from "../lib/servers.mjs";
+import { connected, serve } from "../lib/servers.mjs";
 
 test("with two workers at one node", async (t) => {
   const cluster = await startCluster(t, 1);
@@ -61,18 +61,4 @@ test("with two workers at one node", async (t) => {
     guest.join(8);
     assert.deepEqual(guest.rooms, new Set([guest.id, 8]));
   });
-});
-
-test("socketsJoin reports a socket that is at its limit of rooms, and the other sockets join", async (t) => {
-  const cluster = await startCluster(t, 1);
-  const owner = await serve(t, cluster, { flotilla: { handover: "reconnect" } });
-  const [[, full], [, other]] = [await connected(t, owner, owner.url), await connected(t, owner, owner.url)];
-  full.join(Array.from({ length: 4096 }, (_, room) => `room ${room}`));
-  await owner.confirmRooms();
-  const caller = await serve(t, cluster);
-  await Promise.all([nextWarning(t, /The node at .* reports: .*rooms/), caller.socketsJoin("late")]);
-  assert.deepEqual(
-    (await caller.in("late").fetchSockets()).map(({ id }) => id),
-    [other.id],
-  );
 });

@@ -304,21 +304,6 @@ test("a dynamic namespace that a worker has only been asked about is removed", a
   await until("the removal", () => !io._nsps.has("/document"));
 });
 
-test("a join beyond a limit is refused as a whole, also in socket.rooms", async (t) => {
-  const io = await serve(t);
-  const [, socket] = await connected(t, io, node.url);
-  const rooms = Array.from({ length: 4096 }, (_, i) => `contact:${i}`);
-  const warnings = [warning(t, /at most 4096 rooms/), warning(t, /at most 4096 bytes/)];
-  socket.join([...rooms, "news"]);
-  socket.join(["news", "é".repeat(2049)]);
-  await Promise.all(warnings);
-  assert.deepEqual([...socket.rooms], [socket.id]);
-  socket.join(rooms);
-  socket.join("news");
-  const count = async (room) => (await io.in(room).fetchSockets()).length;
-  assert.deepEqual([socket.rooms.size, await count(rooms.at(-1)), await count("news")], [4097, 1, 0]);
-});
-
 test("different objects are different rooms, and database ids match by their text", async (t) => {
   const io = await serve(t);
   const [, socket] = await connected(t, io, node.url);

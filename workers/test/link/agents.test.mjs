@@ -125,11 +125,12 @@ describe("an agent", { concurrency: 3 }, () => {
   });
 
   test("a list of rooms that crosses a join does not undo it", async (t) => {
-    const cluster = await startCluster(t, 1);
+    const cluster = await startCluster(t, 1, { "raft.max_queued_bytes": 1 << 20 });
     const worker = await rawWorker(t, cluster, cluster.nodes[0]);
     const { number } = await clientOf(t, worker, cluster.nodes[0]);
     worker.stallsAt = ([kind]) => kind === "rooms";
-    worker.send(["join", number, Array.from({ length: 4097 }, (_, index) => `room ${index}`)]);
+    const tooLarge = Array.from({ length: 300 }, (_, index) => `room ${index}`.padEnd(4000));
+    worker.send(["sockets_join", "/", [], [], tooLarge]);
     await worker.take("rooms");
     worker.send(["join", number, ["deck"]]);
     await until("the right list", () => roomsAfter(worker.frames, { number }, []) === "deck");

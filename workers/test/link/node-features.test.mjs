@@ -205,14 +205,13 @@ test("on three nodes", async (t) => {
   await t.test("each join and leave with an ask gets its answer", async (t) => {
     const { worker, other, near, far, foreign, clients } = await twoWorkers(t, cluster, "/");
     const failure = (...codes) => ({ complete: false, answers: [], codes });
-    const tooMany = Array.from({ length: 4097 }, (_, number) => `room ${number}`);
     for (const { id, number } of [near, far]) {
       assert.deepEqual(await confirm(worker, ["join", number, ["deck"]]), CONFIRMED);
       assert.deepEqual(await confirm(worker, ["join", number, [id]]), CONFIRMED);
-      assert.deepEqual(await confirm(worker, ["join", number, ["x".repeat(5000)]]), failure("RoomNameTooLong"));
-      assert.deepEqual(await confirm(worker, ["join", number, tooMany]), failure("TooManyRooms"));
+      const tooLong = ["sockets_join", "/", [id], [], ["x".repeat(5000)]];
+      assert.deepEqual(await confirm(worker, tooLong), failure("RoomNameTooLong"));
       const barrier = ["sockets_join", "/", [], [], []];
-      assert.deepEqual(await confirm(worker, ["join", number, tooMany], barrier), failure("TooManyRooms"));
+      assert.deepEqual(await confirm(worker, tooLong, barrier), failure("RoomNameTooLong"));
       assert.deepEqual(await confirm(worker, barrier), CONFIRMED);
     }
     assert.deepEqual(await confirm(worker, ["leave", near.number, ["deck"]]), CONFIRMED);
@@ -222,6 +221,8 @@ test("on three nodes", async (t) => {
     assert.deepEqual(await heardBy(other, clients), [[], [], ["deck"]]);
     await goOffline(worker, far);
     assert.deepEqual(await confirm(worker, ["join", far.number, ["deck"]]), failure());
+    const tooMany = Array.from({ length: 16_385 }, (_, number) => `room ${number}`);
+    assert.deepEqual(await confirm(worker, ["join", near.number, tooMany]), failure("TooManyRooms"));
   });
 
   await t.test("a worker learns the joins and leaves that come just before a disconnect", async (t) => {

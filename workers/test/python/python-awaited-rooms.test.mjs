@@ -206,14 +206,6 @@ describe("awaited rooms", { concurrency: 2 }, () => {
     });
   }
 
-  test("flotilla_worker takes a socket out of the guests in the room of its own id", async (t) => {
-    const link = await (await start(t, "awaited_rooms.py")).relink();
-    link.send(["room", 1, "s1", true]);
-    const [, , alone] = await link.take("join");
-    assert.deepEqual(await link.take("sockets_leave"), ["sockets_leave", "/", alone, [], ["s1"]]);
-    assert.deepEqual(await link.take("leave"), ["leave", 1, alone]);
-  });
-
   test("flotilla_worker returns an awaitable, which raises for a failure", async (t) => {
     const link = await (await start(t, "awaited_rooms.py")).relink();
     for (const name of ["join", "leave", "sockets_join", "sockets_leave"]) {

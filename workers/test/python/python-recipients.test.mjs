@@ -96,11 +96,6 @@ emitter.enter_room("a", "/", "${host.id}")`;
         const env = { FLOTILLA_PUSH_URL: cluster.nodes[0].pushUrl, FLOTILLA_PUSH_KEY: PUSH_KEY };
         assert.deepEqual(await runJob(t, code, env), [0, ""]);
         assert.deepEqual(await heard(clients), [["a", "b"], ["guests"]]);
-        // The last call has made the host its own guest, until its worker has undone that.
-        await until("a host that others can select", async () => {
-          await run(guest, ["enter_room", [host.id, "c"]]);
-          return (await run(host, ["rooms", [host.id]]))[0].includes("c");
-        });
         const end = next(host, "disconnect");
         guest.emit("run", ["disconnect", [host.id]]);
         await end;

@@ -5,6 +5,7 @@
 //! dead. The node marks them when it has registered again. See
 //! [`recover_socket`](crate::adapter::recovery::recover_socket) for how the node gets them back.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -74,7 +75,8 @@ impl Local {
         let before = socket.rooms.clone();
         let replaced = std::mem::replace(&mut socket.session, session.clone());
         shard.reindex(slot, replaced.as_deref(), session.as_deref());
-        for room in before.iter().filter(|room| !rooms.contains(room)) {
+        let kept: BTreeSet<_> = rooms.iter().collect();
+        for room in before.iter().filter(|room| !kept.contains(room)) {
             shard.change(slot, room, |membership| membership.apply_committed(RoomAction::Leave));
         }
         for room in rooms {

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytestring::ByteString;
 use tokio::sync::oneshot;
 
 use super::actions::used_namespace::UsedNamespace;
@@ -72,6 +73,8 @@ pub(super) struct RoomChange {
     pub(super) target: ActionTarget,
     /// The rooms of a leave.
     pub(super) left: Rooms,
+    /// The rooms of a join for [`ActionTarget::Selection`].
+    pub(super) joined: Box<[ByteString]>,
     /// For [`ActionTarget::Selection`].
     pub(super) selected: Option<Box<Target>>,
 }
@@ -79,7 +82,7 @@ pub(super) struct RoomChange {
 impl RoomChange {
     pub(super) fn new(request: u64, namespace: Arc<UsedNamespace>, target: ActionTarget) -> Self {
         let left = Rooms::new();
-        Self { request, namespace, target, left, selected: None }
+        Self { request, namespace, target, left, joined: Box::default(), selected: None }
     }
 }
 

@@ -63,6 +63,11 @@ impl Link {
         self.warn(refused, error.as_str(), &problem);
     }
 
+    pub(super) fn warn_of_join_limit(&mut self, request: u64, error: ErrorKind, limit: &str) {
+        let problem = format!("a join has failed, and its socket is disconnected, because {limit}");
+        self.warn(Refused::Request(request), error.as_str(), &problem);
+    }
+
     /// For a leave or a disconnect, which stays in the queue when the agent stops waiting.
     pub(super) fn warn_of_removal(&mut self, refused: Refused, error: ErrorKind) {
         if matches!(error, ErrorKind::NoQuorum | ErrorKind::Timeout) {

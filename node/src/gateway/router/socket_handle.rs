@@ -15,6 +15,7 @@ use super::routing::{Facts, SocketStep, SocketTable};
 use crate::adapter::{OutboxSize, Phase};
 use crate::gateway::FastMap;
 use crate::gateway::protocol::{SocketAction, SocketNumber};
+use crate::gateway::room_limits::{exceeded_limit, log_disconnect};
 use crate::protocol::engineio::ServerCause;
 use crate::server::{ConnectError, Socket};
 use crate::state::Incarnation;
@@ -140,7 +141,7 @@ impl SocketHandle {
             }
             SocketStep::Act(action) => match *action {
                 SocketAction::Emit { event, .. } => drop(socket.emit_with_checked_limits(event)),
-                SocketAction::Rooms { rooms, joins: true, .. } => drop(socket.join(rooms)),
+                SocketAction::Rooms { rooms, joins: true, .. } => self.join_or_disconnect(rooms),
                 SocketAction::Rooms { rooms, joins: false, .. } => drop(socket.leave(rooms)),
                 SocketAction::Disconnect { close } => drop(socket.disconnect(close)),
                 SocketAction::SetSession(edit) => socket.edit_session_early(*edit),
@@ -164,6 +165,23 @@ impl SocketHandle {
             SocketStep::ReportNoWorker(event) => report_no_worker(socket, &event),
             SocketStep::ReportUnhandled(event) => report_unhandled(socket, &event),
         }
+    }
+
+    /// If the join exceeds a limit during middleware, the client is rejected instead.
+    fn join_or_disconnect(&mut self, rooms: Vec<ByteString>) {
+        let (joined, socket) = (self.socket.join(rooms), self.socket.clone());
+        let middleware = self.middleware.take_if(|_| joined.is_refused());
+        joined.then_detailed(move |result| {
+            let error = result.err().map(|error| error.kind());
+            let Some(limit) = error.and_then(|it| exceeded_limit(socket.adapter(), it)) else {
+                return;
+            };
+            log_disconnect(socket.id(), &limit);
+            let Some(middleware) = middleware else { return drop(socket.disconnect(false)) };
+            let error = ConnectError::new(format!("a join has failed, because {limit}"));
+            socket.reject(&error);
+            drop(middleware.send(Err(error)));
+        });
     }
 
     /// A refusal that follows the worker's `close` is ignored, so that the client tries again.

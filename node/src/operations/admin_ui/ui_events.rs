@@ -101,8 +101,9 @@ pub(super) fn socket_changes(
     if before == after {
         return Vec::new();
     }
-    let joined = after.rooms.iter().filter(|room| !before.rooms.contains(room));
-    let left = before.rooms.iter().filter(|room| !after.rooms.contains(room));
+    let [old, new] = [before, after].map(|it| std::collections::BTreeSet::from_iter(&it.rooms));
+    let joined = after.rooms.iter().filter(|room| !old.contains(room));
+    let left = before.rooms.iter().filter(|room| !new.contains(room));
     let mut events: Vec<String> = joined.map(|room| room_joined(namespace, room, id)).collect();
     events.extend(left.map(|room| room_left(namespace, room, id)));
     if before.transport != after.transport || before.data != after.data {

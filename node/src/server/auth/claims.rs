@@ -4,8 +4,6 @@ use std::borrow::Cow;
 
 use serde_json::{Map, Value};
 
-use crate::state::MAX_ROOMS;
-
 pub(super) type Claims = Map<String, Value>;
 
 /// The claim of this name, else the one at this path. A name can have dots itself, as in
@@ -67,5 +65,5 @@ pub(super) fn fill(template: &str, claims: &Claims) -> Vec<String> {
         (present(claims, claim).map(texts).unwrap_or_default(), fill(rest, claims));
     let names =
         values.iter().flat_map(|value| ends.iter().map(move |end| [text, value, end].concat()));
-    names.take(MAX_ROOMS + 1).collect()
+    names.take(super::MAX_TOKEN_ROOMS + 1).collect()
 }

@@ -13,9 +13,12 @@ use super::config::{AuthConfig, LONGEST_LIFETIME, assignment};
 use super::refusal::TokenRefusal;
 use crate::adapter::{MAX_ROOM_NAME_BYTES, PidBinding};
 use crate::state::{
-    MAX_ROOMS, MAX_USER_BYTES, RightHash, TokenLogin, USER_KEY, USER_ROOM, UserHash, WATCH_ROOM,
+    MAX_USER_BYTES, RightHash, TokenLogin, USER_KEY, USER_ROOM, UserHash, WATCH_ROOM,
     right_to_join, right_to_room, rights_to_values, user_hash,
 };
+
+/// How many names a token's `rooms` may have, and its `may_join`.
+pub(crate) const MAX_TOKEN_ROOMS: usize = 4096;
 
 /// The year 5138 in seconds, and 1973 in milliseconds.
 const LATEST_SECONDS: f64 = 1e11;
@@ -270,7 +273,9 @@ impl Rights {
         let mut may_join = names(claims, &config.claims.may_join, "may_join")?;
         may_join.extend(filled(&config.may_join, claims));
         for (what, names) in [("rooms", &rooms), ("may_join", &may_join)] {
-            if names.len() > MAX_ROOMS || names.iter().any(|it| it.len() > MAX_ROOM_NAME_BYTES) {
+            if names.len() > MAX_TOKEN_ROOMS
+                || names.iter().any(|it| it.len() > MAX_ROOM_NAME_BYTES)
+            {
                 let problem = format!("its {what} may be 4096 names, each of at most 4096 bytes");
                 return Err(TokenRefusal::bad(problem));
             }

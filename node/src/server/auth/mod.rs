@@ -44,7 +44,7 @@ use key_set::KeySet;
 
 pub(crate) use crate::state::USER_KEY;
 pub use config::{AuthConfig, ClaimNames};
-pub(crate) use grant::{Grant, HeldLogin, MayJoin, Rights};
+pub(crate) use grant::{Grant, HeldLogin, MAX_TOKEN_ROOMS, MayJoin, Rights};
 pub(crate) use jwks::KeysStatus;
 pub(crate) use refusal::TokenRefusal;
 pub use secret::Secret;

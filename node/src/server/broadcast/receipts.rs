@@ -37,7 +37,7 @@ pub enum EmitError {
     /// The socket has disconnected.
     #[error("socket is gone")]
     Gone,
-    /// The socket would be in more than 4,096 rooms.
+    /// The socket would be in more than 16,384 rooms, or their names would exceed 16 MiB.
     #[error("too many rooms")]
     TooManyRooms,
     /// The name of the event is reserved, for example `connect` or `disconnect`.
@@ -298,6 +298,11 @@ impl FromIterator<Self> for Agreed {
 }
 
 impl Agreed {
+    /// Whether the call has failed before its change was proposed.
+    pub(crate) fn is_refused(&self) -> bool {
+        matches!(self.state, AgreedState::Refused(Some(_)))
+    }
+
     /// Whether it is known that the cluster has not taken the change.
     pub(crate) fn has_failed(&self) -> bool {
         matches!(&self.state, AgreedState::Proposed(receipt) if receipt.has_failed())

@@ -196,7 +196,7 @@ impl Socket {
     /// another node once that node has applied the join. In middleware, the join takes effect when
     /// the client connects.
     ///
-    /// A socket can be in 4,096 rooms, with names of up to 4,096 bytes. Other joins fail.
+    /// A socket can be in 16,384 rooms, with names of up to 4,096 bytes. Other joins fail.
     pub fn join(&self, rooms: impl IntoRooms) -> Agreed {
         let rooms = without_duplicates(self.without_own_room(rooms));
         if !self.adapter().admits_room_names(&rooms) {

@@ -17,6 +17,7 @@ impl State {
                 |namespace, target| self.selection_cost(namespace, target).max(widest_join);
             total += change.selection().map_or(0, |(_, target)| target.except.len() / 8);
             total += match change {
+                Change::Join { rooms, .. } | Change::Leave { rooms, .. } => rooms.len() / 2,
                 Change::JoinMatching { namespace, target, rooms } => {
                     widest_join = visited(namespace, target);
                     widest_join * rooms.len().max(1)

@@ -10,7 +10,7 @@ use crate::state::change::target::Target;
 use crate::state::change::{ChangeContext, ClaimKey, Namespace, Owner, Rooms, SocketUp};
 use crate::state::recovery::departures::Departure;
 use crate::state::recovery::socket_rights::RightsEvent;
-use crate::state::sockets::{RoomChangeError, is_own_room};
+use crate::state::sockets::{RoomChangeError, is_own_room, is_room_of_guests};
 
 /// Whether a socket joins or leaves rooms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,13 +161,18 @@ impl State {
         context: ChangeContext,
         (socket, id): (SocketId, &SocketBits),
         owner: Option<Owner>,
-        rooms: Rooms,
+        mut rooms: Rooms,
         action: RoomAction,
         effects: &mut Effects,
     ) -> Outcome {
+        let level = self.feature_level;
+        if action == RoomAction::Join && level >= FeatureLevel::TWELFTH {
+            // Python selects one socket as "its id, except its guests".
+            rooms.retain(|room| !is_room_of_guests(id, room));
+        }
         let before = self.joined_names(id, &rooms);
         let (scope, effect): (_, RoomEffect) = match action {
-            RoomAction::Join => (self.sockets.try_join(id, owner, &rooms), joined),
+            RoomAction::Join => (self.sockets.try_join(id, owner, &rooms, level), joined),
             RoomAction::Leave => (self.sockets.leave(id, owner, &rooms), left),
         };
         let scope = match scope {

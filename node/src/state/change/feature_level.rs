@@ -81,12 +81,16 @@ impl FeatureLevel {
     /// Adds `CallerUp`, `Calls` and `NewData::Last`: the calls of a worker outlive its link.
     pub(crate) const ELEVENTH: Self = Self(11);
 
+    /// A socket can be in more than 4,096 rooms. A join never makes a socket a guest in the room of
+    /// its own id. Snapshots keep format 14.
+    pub(crate) const TWELFTH: Self = Self(12);
+
     /// No node serves below this level, so only the replay of stored logs knows the lower ones.
     /// Each new cluster starts at level 1 too, and rises before its first node is ready.
     pub(crate) const FLOOR: Self = Self::ELEVENTH;
 
     /// The highest level that this version supports.
-    pub const LATEST: Self = Self::ELEVENTH;
+    pub const LATEST: Self = Self::TWELFTH;
 
     /// The level with this number. A version without feature levels sends 0, which means level 1.
     pub(crate) const fn from_number(number: u32) -> Self {

@@ -6,6 +6,7 @@ mod revoked_tokens;
 pub(super) mod room_sizes;
 pub(super) mod select;
 
+use bytestring::ByteString;
 use imbl::OrdSet;
 
 use super::State;
@@ -114,6 +115,11 @@ impl State {
     pub(crate) fn selected(&self, namespace: &str, target: &Target) -> Vec<SocketView<'_>> {
         let ids = self.select(namespace, target);
         ids.iter().filter_map(|id| self.view_of(id, self.sockets.get(id)?)).collect()
+    }
+
+    /// Whether the socket would exceed a limit of rooms if it joined these.
+    pub(crate) fn exceeds_room_limit(&self, socket: SocketId, rooms: &[ByteString]) -> bool {
+        self.sockets.is_full(&socket.to_bits(), rooms, self.feature_level)
     }
 
     /// The number of sockets that a node has, in all namespaces.

@@ -359,15 +359,19 @@ impl State {
         }
         let Some(row) = self.sockets.get(id) else { return };
         let Some(window) = window_of(&mut self.windows, row, id) else { return };
-        for (room, before) in rooms.iter().zip(before) {
+        for (nth, (room, before)) in rooms.iter().zip(before).enumerate() {
             let last = window.last_packet_in(room, id);
             let Some(history) = window.history_mut(id) else { return };
-            match (before, self.sockets.joined_name(id, room)) {
+            let after = self.sockets.joined_name(id, room);
+            match (before, after) {
                 (None, Some(room)) => history.join(room.clone(), position),
                 (Some(room), None) => history.leave(room, position, last),
                 (None, None) | (Some(_), Some(_)) => {}
             }
-            window.forget_left_rooms(id, self.feature_level);
+            // This visits all rooms of the socket, and only a leave gives it more to forget.
+            if nth == 0 || (before.is_some() && after.is_none()) {
+                window.forget_left_rooms(id, self.feature_level);
+            }
             let sockets = &self.sockets;
             window.forget_room(room, |room| sockets.room(&row.scope.namespace, room).is_some());
         }

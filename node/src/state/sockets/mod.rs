@@ -11,8 +11,10 @@ use bytestring::ByteString;
 use imbl::{OrdMap, OrdSet};
 use smallvec::SmallVec;
 
+use super::change::feature_level::FeatureLevel;
 use super::change::id::{SessionBits, SocketBits, SocketId};
 use super::change::login::{TokenLogin, UserHash};
+use super::change::target::GUESTS_PREFIX;
 use super::change::{Namespace, Owner};
 use joined_rooms::JoinedRooms;
 use owner_index::OwnerIndex;
@@ -40,7 +42,18 @@ pub(super) struct SocketScope {
 
 /// The maximum number of rooms of one socket. Every node stores them, and clients can often cause
 /// joins.
-pub const MAX_ROOMS: usize = 4096;
+pub const MAX_ROOMS: usize = 16_384;
+
+/// The maximum total size of their names.
+pub(crate) const MAX_ROOM_NAMES_BYTES: usize = 16 << 20;
+
+/// The limit below feature level 12. This many names always fit into [`MAX_ROOM_NAMES_BYTES`].
+const MAX_ROOMS_BELOW_LEVEL_12: usize = 4096;
+
+/// The maximum number of rooms of one socket at this level.
+pub(crate) fn max_rooms(level: FeatureLevel) -> usize {
+    if level >= FeatureLevel::TWELFTH { MAX_ROOMS } else { MAX_ROOMS_BELOW_LEVEL_12 }
+}
 
 /// Up to this many rooms, a socket's own list is searched, and not the table of its namespace.
 const FEW_ROOMS: usize = 8;
@@ -184,20 +197,34 @@ impl SocketTable {
     }
 
     /// Adds a socket to rooms, with two checks: the socket must belong to `owner` (None allows any
-    /// owner), and must not exceed [`MAX_ROOMS`]. Returns the socket's scope.
+    /// owner), and must not exceed the limits of `level`. Returns the socket's scope.
     pub(super) fn try_join(
         &mut self,
         id: &SocketBits,
         owner: Option<Owner>,
         rooms: &[ByteString],
+        level: FeatureLevel,
     ) -> Result<Arc<SocketScope>, RoomChangeError> {
         let row = owned(&mut self.rows, id, owner)?;
         let namespace = namespace_mut(&mut self.namespaces, &row.scope);
-        if !row.can_join(id, rooms, namespace) {
+        if !row.can_join(id, rooms, namespace, level) {
             return Err(RoomChangeError::TooManyRooms);
         }
         row.join(id, rooms, namespace);
         Ok(row.scope.clone())
+    }
+
+    /// Whether the socket exists, and would exceed a limit if it joined these rooms.
+    pub(super) fn is_full(
+        &self,
+        id: &SocketBits,
+        rooms: &[ByteString],
+        level: FeatureLevel,
+    ) -> bool {
+        self.rows.get(id).is_some_and(|row| {
+            let namespace = self.namespaces.get(&row.scope.namespace);
+            namespace.is_some_and(|namespace| !row.can_join(id, rooms, namespace, level))
+        })
     }
 
     /// Removes a socket from rooms. Ignores rooms that it is not in. `owner` and the result are
@@ -302,12 +329,23 @@ impl SocketTable {
 }
 
 impl SocketRow {
-    /// Whether the socket can join these rooms without exceeding [`MAX_ROOMS`].
-    fn can_join(&self, id: &SocketBits, rooms: &[ByteString], namespace: &NamespaceRow) -> bool {
-        self.rooms.len() + rooms.len() <= MAX_ROOMS || {
-            let is_new = |name: &&ByteString| self.joined_name(id, name, namespace).is_none();
-            self.rooms.len() + rooms.iter().filter(is_new).count() <= MAX_ROOMS
+    /// Whether the socket can join these rooms without exceeding the limits of `level`.
+    fn can_join(
+        &self,
+        id: &SocketBits,
+        rooms: &[ByteString],
+        namespace: &NamespaceRow,
+        level: FeatureLevel,
+    ) -> bool {
+        if self.rooms.len() + rooms.len() <= MAX_ROOMS_BELOW_LEVEL_12 {
+            return true;
         }
+        let is_new = |name: &&ByteString| self.joined_name(id, name, namespace).is_none();
+        let new = rooms.iter().filter(is_new).map(|name| name.len());
+        let lengths = self.rooms.iter().map(|name| name.len()).chain(new);
+        let (count, bytes) = lengths.fold((0, 0), |(count, bytes), len| (count + 1, bytes + len));
+        count <= max_rooms(level)
+            && (level < FeatureLevel::TWELFTH || bytes <= MAX_ROOM_NAMES_BYTES)
     }
 
     fn join(&mut self, id: &SocketBits, rooms: &[ByteString], namespace: &mut NamespaceRow) {
@@ -318,7 +356,7 @@ impl SocketRow {
         }
     }
 
-    /// A client can choose 4,096 long names that begin alike. To compare with each of them takes a
+    /// A client can choose thousands of long names that begin alike. To compare with each of them takes a
     /// millisecond.
     fn joined_name<'a>(
         &'a self,
@@ -386,6 +424,11 @@ fn namespace_mut<'a>(
 ) -> &'a mut NamespaceRow {
     let row = namespaces.get_mut(&scope.namespace).expect("a socket's namespace has a row");
     Arc::make_mut(row)
+}
+
+/// Whether the room holds the other sockets that have joined the room of this socket's id.
+pub(super) fn is_room_of_guests(id: &SocketBits, room: &str) -> bool {
+    room.strip_prefix(GUESTS_PREFIX).is_some_and(|host| is_own_room(id, host))
 }
 
 /// Whether the room is named after the socket's own id.

@@ -704,9 +704,37 @@ fn older_clone_does_not_change() {
 
 #[test]
 fn socket_cannot_exceed_the_room_limit() {
-    let mut log = Log::new();
+    check_room_limit(FeatureLevel::ELEVENTH, 4096);
+    check_room_limit(FeatureLevel::TWELFTH, MAX_ROOMS);
+}
+
+#[test]
+fn names_of_the_rooms_of_a_socket_have_a_total_limit() {
+    let mut log = Log::at(FeatureLevel::TWELFTH);
+    let long: Vec<String> = (0..4096).map(|number| format!("{number:<4096}")).collect();
+    log.propose(1, socket_up(1, "/", &Vec::from_iter(long[1..].iter().map(String::as_str))));
+    assert_eq!(log.propose(1, join(1, &["a", "b"])).outcome, Outcome::Applied);
+    assert_eq!(log.propose(1, join(1, &[&long[0]])).outcome, Outcome::TooManyRooms);
+}
+
+#[test]
+fn socket_does_not_become_its_own_guest_from_level_twelve_on() {
+    let guests = format!("{GUESTS_PREFIX}{}", socket(1));
+    for (level, rooms_of_host) in [(FeatureLevel::ELEVENTH, 1), (FeatureLevel::TWELFTH, 0)] {
+        let mut log = Log::at(level);
+        log.propose(1, socket_up(1, "/", &[]));
+        log.propose(1, socket_up(2, "/", &[]));
+        let (target, rooms) = (to(&[]).into(), rooms(&[&guests]));
+        log.propose(1, Change::JoinMatching { namespace: "/".into(), target, rooms });
+        assert_eq!(log.rooms_of_socket(1).len(), rooms_of_host);
+        assert_eq!(log.rooms_of_socket(2), [guests.as_str()]);
+    }
+}
+
+fn check_room_limit(level: FeatureLevel, limit: usize) {
+    let mut log = Log::at(level);
     let name = |number: usize| format!("r{number}");
-    let all: Vec<String> = (0..MAX_ROOMS).map(name).collect();
+    let all: Vec<String> = (0..limit).map(name).collect();
     let all: Vec<&str> = all.iter().map(String::as_str).collect();
     log.propose(1, socket_up(1, "/", &all[1..]));
     log.propose(1, socket_up(2, "/", &[]));
@@ -720,7 +748,7 @@ fn socket_cannot_exceed_the_room_limit() {
         rooms: rooms(&["more"]),
     };
     assert_eq!(log.propose(1, everyone).outcome, Outcome::JoinsFailed { sockets: 1 });
-    assert_eq!(log.rooms_of_socket(1).len(), MAX_ROOMS);
+    assert_eq!(log.rooms_of_socket(1).len(), limit);
     assert_eq!(log.rooms_of_socket(2), ["more"]);
     log.propose(1, leave(1, &["r7"]));
     assert_eq!(log.propose(1, join(1, &["more"])).outcome, Outcome::Applied);

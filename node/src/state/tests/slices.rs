@@ -88,7 +88,8 @@ fn snapshot_keeps_each_kind_of_call_and_another_node_finishes_it() {
 #[test]
 fn each_slice_reports_its_failed_joins_and_the_state_keeps_none_of_them() {
     let mut log = Log::with_sockets(3);
-    let names: Vec<String> = (1..MAX_ROOMS).map(|number| number.to_string()).collect();
+    let names: Vec<String> =
+        (1..max_rooms(log.state.feature_level())).map(|number| number.to_string()).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     for n in [1, 3] {
         log.propose(1, join(n, &names));

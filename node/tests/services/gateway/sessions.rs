@@ -85,6 +85,7 @@ async fn warning_has_the_code_and_names_the_socket_of_a_refused_write() {
         worker.send([json!(["join", socket, [half]])]).await;
         let warning = worker.take("warning").await;
         assert_eq!((&warning[2], &warning[4]), (&json!("RoomNameTooLong"), &json!(0)));
+        worker.expect(json!(["disconnected", socket, "server namespace disconnect"])).await;
     }
 }
 

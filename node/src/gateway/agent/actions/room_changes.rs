@@ -13,7 +13,8 @@ use crate::gateway::agent::pending_changes::{ActionTarget, PendingStep, RoomChan
 use crate::gateway::agent::requests::Requests;
 use crate::gateway::agent::warnings::Refused;
 use crate::gateway::protocol::{Frames, Json};
-use crate::server::ErrorKind;
+use crate::gateway::room_limits::{exceeded_limit, log_disconnect};
+use crate::server::{ErrorKind, Operator};
 
 /// A confirmation waits this many times `cluster.lease` for other nodes, plus the stall grace. The
 /// cluster declares a silent node dead before that, even if it must elect a leader first.
@@ -62,12 +63,37 @@ pub(crate) fn finish_rooms(
             link.pending.order.fail_rooms(error, request != 0);
             if change.left.is_empty() {
                 undo_join(link, &change);
-                link.warn_of_action(Refused::Request(request), error);
+                report_failed_join(link, &change, error);
             } else {
                 link.warn_of_removal(Refused::Request(request), error);
             }
             link.outgoing.end_request(request, false);
         }
+    }
+}
+
+/// Warns the worker, and disconnects the sockets that have exceeded a limit.
+fn report_failed_join(link: &mut Link, change: &RoomChange, error: ErrorKind) {
+    let adapter = &change.namespace.adapter;
+    let sockets: Vec<_> = match (change.target, &change.selected) {
+        (ActionTarget::Socket(number), _) => {
+            Vec::from_iter(link.sockets.get(number).map(|it| it.id))
+        }
+        // The other selected sockets have joined.
+        (ActionTarget::Selection, Some(target)) if error == ErrorKind::TooManyRooms => {
+            let state = adapter.view();
+            let ids = state.selected(adapter.name(), target).into_iter().map(|it| it.id());
+            ids.filter(|id| state.exceeds_room_limit(*id, &change.joined)).collect()
+        }
+        (ActionTarget::Selection, _) => Vec::new(),
+    };
+    let Some(limit) = exceeded_limit(adapter, error).filter(|_| !sockets.is_empty()) else {
+        return link.warn_of_action(Refused::Request(change.request), error);
+    };
+    link.warn_of_join_limit(change.request, error, &limit);
+    for socket in sockets {
+        log_disconnect(socket, &limit);
+        drop(Operator::for_socket(adapter.clone(), socket).disconnect_sockets(false));
     }
 }
 

@@ -22,6 +22,7 @@ use crate::gateway::agent::warnings::{Refused, code};
 use crate::gateway::protocol::{
     Selection, SocketAction, SocketNumber, WorkerCommand, WorkerFrame, name_for_worker,
 };
+use crate::gateway::room_limits::{exceeded_limit, log_disconnect};
 use crate::server::{Agreed, ErrorKind, IntoRooms as _, Operator, without_duplicates};
 use crate::state::{
     CallKey, GUESTS_PREFIX, Namespace, SessionEdit, SessionFilter, SocketId, Target,
@@ -55,12 +56,32 @@ impl Actions {
         match (&mut action, namespace) {
             // The agent keeps the names of a socket's rooms, too.
             (SocketAction::Rooms { rooms, joins, request }, Some(namespace)) => {
-                if *joins && !namespace.adapter.admits_room_names(rooms) {
-                    let error = ErrorKind::RoomNameTooLong;
-                    let problem = "a join has failed, because the name of a room is too long";
-                    link.warn(Refused::Request(*request), error.as_str(), problem);
+                let adapter = &namespace.adapter;
+                let socket = link.sockets.get(number);
+                let error = if *joins && !adapter.admits_room_names(rooms) {
+                    Some(ErrorKind::RoomNameTooLong)
+                } else {
+                    // Otherwise, this node would index all these rooms until the cluster refuses.
+                    let is_full = *joins && socket.is_some_and(|it| it.rooms.is_too_many(rooms));
+                    is_full.then_some(ErrorKind::TooManyRooms)
+                };
+                if let Some(error) = error
+                    && let Some(limit) = exceeded_limit(adapter, error)
+                {
+                    let socket = socket.map(|it| (it.id, it.phase().is_connected()));
+                    link.warn_of_join_limit(*request, error, &limit);
                     link.pending.order.fail_rooms(error, *request != 0);
-                    return link.outgoing.end_request(*request, false);
+                    link.outgoing.end_request(*request, false);
+                    let Some((id, is_connected)) = socket else { return };
+                    if !is_connected {
+                        // The join fails at the router too, which then rejects the client.
+                        let frame = WorkerFrame::new(text, WorkerCommand::Socket(number, action));
+                        return channels.pass_on(link, number.0, frame);
+                    }
+                    log_disconnect(id, &limit);
+                    let text = format!(r#"["disconnect",{number},false]"#).into();
+                    let disconnect = SocketAction::Disconnect { close: false };
+                    return self.handle_action(link, channels, number, disconnect, text);
                 }
                 rooms.retain(|room| namespace.adapter.may_have_members(room));
             }
@@ -297,6 +318,8 @@ impl Actions {
                     .then(|| Box::new(operator.target().clone()));
                 if !joins {
                     change.left = rooms[..].into();
+                } else if target == ActionTarget::Selection {
+                    change.joined = rooms[..].into();
                 }
                 let adapter = &change.namespace.adapter;
                 let large = change.selected.as_deref().cloned();

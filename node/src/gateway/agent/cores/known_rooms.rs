@@ -31,6 +31,14 @@ impl KnownRooms {
         &self.rooms
     }
 
+    /// Whether a join of `rooms` would certainly exceed [`MAX_ROOMS`].
+    pub(crate) fn is_too_many(&self, rooms: &[ByteString]) -> bool {
+        self.rooms.len() + rooms.len() > MAX_ROOMS && {
+            let new: BTreeSet<_> = rooms.iter().filter(|room| !self.contains(room)).collect();
+            self.rooms.len() + new.len() > MAX_ROOMS
+        }
+    }
+
     /// Returns whether this changes the rooms.
     pub(crate) fn set(&mut self, room: &ByteString, is_member: bool) -> bool {
         if is_member {
