@@ -234,7 +234,7 @@ describe("an application on the cluster", { concurrency: 2 }, () => {
     }
     const members = await fetch(`http://${push}/v1/members`, {
       method: "POST",
-      body: JSON.stringify({ rooms: ["user:7"] }),
+      body: JSON.stringify({ to: { rooms: ["user:7"] } }),
     });
     assert.match(await members.text(), /presence\.rooms/, "production has no presence with these settings");
     assert.equal(fs.readFileSync(join(folder, "flotilla/settings.toml"), "utf8"), settings);
