@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use flotilla::internals::adapter::Outbox;
 use flotilla::internals::engineio::{CloseReason, Message};
+use flotilla::internals::gateway::ask_about_handshake;
 use flotilla::internals::random;
 use flotilla::internals::transport::{Accept as _, ConnectionHandler};
 use flotilla::server::{Handshake, Io};
@@ -45,6 +46,18 @@ impl Received {
     }
 }
 
+fn handshake(sid: u64, extensions: http::Extensions) -> Handshake {
+    Handshake {
+        sid: format!("{sid:020}").into(),
+        address: ([127, 0, 0, 1], 1).into(),
+        secure: false,
+        issued_ms: 0,
+        url: "/".into(),
+        headers: Box::default(),
+        extensions,
+    }
+}
+
 pub(super) struct Connection {
     outbox: Arc<Outbox>,
     handler: Box<dyn ConnectionHandler>,
@@ -53,15 +66,17 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) fn open(io: &Io) -> Self {
-        let handshake = Handshake {
-            sid: format!("{:020}", random::number()).into(),
-            address: ([127, 0, 0, 1], 1).into(),
-            secure: false,
-            issued_ms: 0,
-            url: "/".into(),
-            headers: Box::default(),
-            extensions: http::Extensions::new(),
-        };
+        Self::accept(io, handshake(random::number(), http::Extensions::new()))
+    }
+
+    /// Lets a worker answer the handshake first. `None` if the client is turned away.
+    pub(super) async fn open_with_worker(io: &Io) -> Option<Self> {
+        let sid = random::number();
+        let extensions = ask_about_handshake(io, handshake(sid, http::Extensions::new())).await?;
+        Some(Self::accept(io, handshake(sid, extensions)))
+    }
+
+    fn accept(io: &Io, handshake: Handshake) -> Self {
         let outbox = client::outbox();
         let handler = io.accept(Arc::new(handshake), outbox.clone());
         Self { outbox, handler, unread: VecDeque::new() }

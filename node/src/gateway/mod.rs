@@ -29,7 +29,7 @@
 //! | an event and its ack | `routing/router/` | `worker_commands.rs`, `routers/replies.rs` |
 //! | which worker gets a client | `routing/worker_pool.rs`, `routing/choice.rs`, `routing/kept_requests.rs`, `placing.rs` | |
 //! | the options of a new worker | | `stream/option_check.rs`, and `../trial_options.rs` |
-//! | which worker runs `allowRequest` | `server_hooks.rs`, `checking_worker.rs` | |
+//! | a handshake or a preflight | `handshake_check.rs`, `checking_worker.rs` | |
 //! | a worker that stops or dies | `routing/router/lost_workers.rs` | `agent_task.rs` |
 //! | a node that dies | `remote_workers.rs` | `routers/channels.rs`, `moves/death_checks.rs` |
 //! | a worker that moves to another node | | `moves/move_requests.rs`, `moves/link_moves.rs` |
@@ -85,7 +85,9 @@ use crate::util::net::ClientTls;
 use crate::util::ticks::every;
 use fast_map::FastMap;
 use protocol::{ChannelId, Notice, NoticeContent};
-use router::{EndOrder, Facts, RemoteWorkers, Router, RouterShell, Signals, WorkerChoice};
+use router::{
+    EndOrder, Facts, RemoteWorkers, ReturningClients, Router, RouterShell, Signals, WorkerChoice,
+};
 
 pub use config::GatewayConfig;
 pub use placement::Placement;
@@ -131,6 +133,7 @@ pub(crate) struct Gateway {
     healthy_since: Mutex<Option<(Incarnation, Instant)>>,
     /// For how long no worker has had a link to this node.
     seconds_without_worker: AtomicU32,
+    returning_clients: ReturningClients,
     /// Whether a client has found no worker in time, since a handshake last found one.
     has_waited_in_vain: AtomicBool,
     waited_in_vain_at: Mutex<Option<Instant>>,
@@ -222,6 +225,7 @@ impl Gateway {
             spreading_permit: Arc::new(Semaphore::new(1)),
             healthy_since: Mutex::default(),
             seconds_without_worker: AtomicU32::new(0),
+            returning_clients: ReturningClients::default(),
             has_waited_in_vain: AtomicBool::new(false),
             waited_in_vain_at: Mutex::default(),
             worker_losses: Mutex::default(),

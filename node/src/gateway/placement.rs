@@ -53,9 +53,17 @@ impl Placement {
 
     /// The hash of a client's key. `None` if the client has none, so that any worker may serve it.
     pub(super) fn key_of(&self, namespace: &str, handshake: &Handshake) -> Option<u64> {
+        match self {
+            Self::Namespace => Some(hash_of(namespace)),
+            _ => self.key_of_handshake(handshake),
+        }
+    }
+
+    /// Like [`key_of`](Self::key_of), before the client has named a namespace.
+    pub(super) fn key_of_handshake(&self, handshake: &Handshake) -> Option<u64> {
         let key: Cow<'_, str> = match self {
             Self::Single => return Some(SINGLE_KEY),
-            Self::Namespace => namespace.into(),
+            Self::Namespace => return None,
             Self::Query(name) => query_value(&handshake.url, name)?.into(),
             Self::Cookie(name) => {
                 let cookies = handshake.headers.iter().filter(|(header, _)| &**header == "cookie");

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::{Extensions, Method};
+
 pub use super::planted::GatewayBug;
 use super::{Gateway, GatewayConfig, NodeDetails, Placement};
 use crate::raft::config::ClusterConfig;
 use crate::server::Io;
-use crate::transport::Pace;
+use crate::transport::{Answer, Handshake, Pace, Question, RequestKind};
 use crate::util::lock::Lock as _;
 use crate::util::net::BoxedIo;
 
@@ -25,6 +27,24 @@ pub fn stop_pacing_ends(io: &Io) {
 /// What `flotilla status` says about the direct packets of this node.
 pub fn lag_warnings(io: &Io, node_name: &str) -> Vec<String> {
     io.cluster().lag_warnings(node_name)
+}
+
+/// Asks a worker about a handshake, as the transport does. Returns the extensions for the connection's
+/// handshake, or `None` if the client is turned away.
+pub async fn ask_about_handshake(io: &Io, handshake: Handshake) -> Option<Extensions> {
+    let question = Question {
+        kind: RequestKind::Handshake,
+        method: Method::GET,
+        handshake,
+        is_origin_allowed: false,
+        link: None,
+        kept_as: None,
+    };
+    let application = io.engine().hooks().application.clone()?;
+    match application.ask(question).await {
+        Answer::Admitted(admission) => Some(admission.extensions),
+        Answer::Responded(_) | Answer::Forbidden(_) | Answer::Unavailable(_) => None,
+    }
 }
 
 pub struct SimulatedGateway(Arc<Gateway>);

@@ -8,14 +8,17 @@
 //! 1. `http/cors.rs` checks the origin.
 //! 2. `relay/` passes the request on if another node owns the connection.
 //! 3. The hooks of the application run (`embedding/engine_hooks.rs`).
-//! 4. The request opens a connection, or goes to the task of an existing one (`connection/`).
+//! 4. The request opens a connection (`http/open.rs`), or goes to the task of an existing one
+//!    (`connection/`). With workers, their application decides first (`http/ask_application.rs`).
 //! 5. `http/answer.rs` completes the response, or writes the official server's answer to a refused
 //!    request.
 //!
 //! An upgraded stream is taken out of HTTP (`websocket::into_stream`).
 
+mod application;
 mod connection;
 mod connection_handler;
+mod connection_options;
 pub(crate) mod embedding;
 mod http;
 mod late_input;
@@ -28,6 +31,7 @@ mod websocket;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -43,11 +47,14 @@ use http::cors::Cors;
 use http::stream_pacer::StreamPacer;
 use shutdown::{ACK_WAIT, STEP, ShutdownPhases};
 
+pub(crate) use application::{
+    Admission, Answer, ApplicationResponse, ApplicationServer, PartialAccess, Question, RequestKind,
+};
 pub use connection_handler::{Accept, ConnectionHandler, Handshake, Refusal};
 pub(crate) use connection_handler::{Admitted, Denied};
+pub(crate) use connection_options::ConnectionOptions;
 pub(crate) use embedding::either_response::EitherBody;
 pub use embedding::either_response::EitherFuture;
-pub(crate) use embedding::engine_hooks::HandshakeRefusal;
 pub use embedding::engine_hooks::{
     ConnectionError, Engine, ErrorContext, Exchange, Forbidden, Halt,
 };
@@ -80,6 +87,8 @@ pub struct TransportSettings {
 /// The methods that serve requests are in `http/`, and those that relay them in `relay/`.
 pub struct Transport {
     config: Arc<EngineConfig>,
+    /// The settings with the options of the last handshake that had any.
+    last_config: ArcSwap<EngineConfig>,
     /// The path prefix of requests to Engine.IO.
     prefix: String,
     node: u64,
@@ -122,6 +131,7 @@ impl Transport {
             cors: Cors::new(&settings.engine),
             engine,
             config: Arc::new(settings.engine),
+            last_config: ArcSwap::default(),
             node,
             limits: settings.outbox,
             acceptor,

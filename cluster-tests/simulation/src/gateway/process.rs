@@ -88,7 +88,8 @@ async fn run_clients(setup: &Setup, io: &Io, place: Option<usize>, leave: &Cance
         if io.ready().is_err() {
             continue;
         }
-        let mut connection = Connection::open(io);
+        let opened = leave.run_until_cancelled(Connection::open_with_worker(io)).await;
+        let Some(mut connection) = opened.flatten() else { continue };
         if let Some(place) = place {
             let talk = talker::talk(&mut connection, io, place, setup);
             if leave.run_until_cancelled(talk).await.is_some() && setup.is_seamless {

@@ -186,11 +186,13 @@ async fn connect(setup: &Setup, io: &Io, number: usize, leave: &CancellationToke
 async fn log_guests_in(setup: &Setup, io: &Io) {
     let mut admitted = 0;
     for _ in 0..GUESTS {
-        let mut connection = Connection::open(io);
-        connection.send("0");
-        let received = connection.next(Instant::now() + GUEST_PATIENCE).await;
-        admitted += usize::from(matches!(received, Some(Received::Connect(_))));
-        connection.close();
+        let deadline = Instant::now() + GUEST_PATIENCE;
+        if let Ok(Some(mut connection)) = timeout_at(deadline, Connection::open_with_worker(io)).await {
+            connection.send("0");
+            let received = connection.next(deadline).await;
+            admitted += usize::from(matches!(received, Some(Received::Connect(_))));
+            connection.close();
+        }
         sleep(POLL).await;
     }
     setup.users().admitted_guests.push(admitted);

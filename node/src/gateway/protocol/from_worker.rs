@@ -39,6 +39,9 @@ pub(crate) struct Hello {
     pub(crate) name: String,
     #[serde(default)]
     pub(crate) allow_request: Option<bool>,
+    /// Whether the worker also answers the requests that open no connection, such as preflights.
+    #[serde(default)]
+    pub(crate) answers_requests: bool,
     #[serde(default)]
     pub(crate) application: String,
     /// Tells two programs of one application's name apart. Empty if the worker may join any.
@@ -96,6 +99,7 @@ pub(crate) struct CallsHello {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Abilities {
     pub(crate) checks_requests: bool,
+    pub(crate) answers_requests: bool,
     /// The worker's clients miss packets whenever they are without it.
     pub(crate) kept_adapter: bool,
     pub(crate) separate_sessions: bool,
@@ -113,6 +117,7 @@ impl Hello {
     pub(crate) fn abilities(&self) -> Abilities {
         Abilities {
             checks_requests: self.allow_request == Some(true),
+            answers_requests: self.answers_requests,
             kept_adapter: self.kept_adapter,
             reconnects: self.reconnects,
             separate_sessions: self.separate_sessions,
@@ -270,6 +275,8 @@ pub(crate) enum Verdict {
     Accepted,
     /// Accepts a handshake. The worker keeps its request, and wants to serve the connection.
     KeepsRequest,
+    /// The application has responded to an HTTP request with this status.
+    Responded(u64),
     Refused(String),
 }
 
@@ -282,7 +289,8 @@ impl Verdict {
         match serde_json::from_str(json).ok()? {
             Value::Null => Some(Self::Accepted),
             Value::String(refusal) => Some(Self::Refused(refusal)),
-            other => (other["keeps_request"] == true).then_some(Self::KeepsRequest),
+            other if other["keeps_request"] == true => Some(Self::KeepsRequest),
+            other => other["status"].as_u64().map(Self::Responded),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod between_nodes;
 mod from_worker;
+mod http_verdict;
 mod liveness;
 mod move_tokens;
 mod notice_parts;
@@ -17,6 +18,7 @@ pub(super) use from_worker::{
     LONGEST_CLOSE_DELAY, Selection, SocketAction, Verdict, WorkerCommand, WorkerFrame, WorkerReply,
     attachment_count, parse_message,
 };
+pub(super) use http_verdict::parse_http_verdict;
 pub(super) use liveness::{ChannelLoss, Liveness};
 pub(super) use move_tokens::{ArrivalToken, MoveTicket};
 pub(super) use notice_parts::{ReceivedParts, UnsentParts};

@@ -45,6 +45,7 @@ fn content_to_wire(content: &NoticeContent) -> Content {
             Content::Offer(proto::Offer {
                 incarnation,
                 checks_requests: abilities.checks_requests,
+                answers_requests: abilities.answers_requests,
                 takes_presence: true,
                 kept_adapter: abilities.kept_adapter,
                 admits: true,
@@ -78,6 +79,7 @@ fn content_from_wire(content: Content) -> Option<NoticeContent> {
             incarnation: offer.incarnation,
             abilities: Abilities {
                 checks_requests: offer.checks_requests,
+                answers_requests: offer.answers_requests,
                 kept_adapter: offer.kept_adapter,
                 reconnects: offer.reconnects,
                 separate_sessions: offer.separate_sessions,
@@ -247,6 +249,7 @@ mod tests {
                 incarnation: 7,
                 abilities: Abilities {
                     checks_requests: true,
+                    answers_requests: true,
                     kept_adapter: true,
                     reconnects: true,
                     separate_sessions: true,

@@ -1,7 +1,8 @@
 //! The clients' side of the gateway: gives each connection of this node to a worker.
 //!
 //! The router in `routing/` makes all decisions, and `shell.rs` performs its actions on sockets.
-//! The other files feed the router: `server_hooks.rs` with what clients do, `remote_workers.rs` with
+//! The other files feed the router: `handshake_check.rs` and `server_hooks.rs` with what clients do,
+//! `remote_workers.rs` with
 //! the replies from other nodes, and `placing.rs` with the workers of placement keys.
 
 mod awaited_ends;
@@ -21,6 +22,7 @@ mod shell;
 mod socket_handle;
 mod unreached_workers;
 
+pub(super) use handshake_check::ReturningClients;
 pub(super) use remote_workers::RemoteWorkers;
 pub(crate) use routing::WorkerNamespaces;
 pub(super) use routing::{EndOrder, Facts, Item, Router, WorkerChoice, WorkerId, WorkerQuestion};

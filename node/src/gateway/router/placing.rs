@@ -114,11 +114,9 @@ impl Gateway {
 
     /// Returns the buckets to ask for, and whether connections or checks still wait.
     fn place_known_keys(&self, uses: &BucketUses) -> (Vec<u16>, bool) {
-        let has_waiting_checks = self.poll_waiting_checks();
-        let mut keys = self.router().waiting.keys();
-        if has_waiting_checks && keys.is_empty() {
-            keys.push(SINGLE_KEY);
-        }
+        let mut keys = self.poll_keys_of_questions();
+        let has_waiting_checks = !keys.is_empty();
+        keys.extend(self.router().waiting.keys());
         let steps: Vec<_> = self.io.cluster().raft().read_state(|state| {
             keys.iter().map(|key| uses.step_for(state, *key, self.has_many_keys())).collect()
         });

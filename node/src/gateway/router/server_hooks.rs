@@ -1,43 +1,30 @@
-//! Connects the router to the server: middleware, handlers, and the checks that ask a worker.
+//! Connects the router to the server: middleware, handlers, and the check of a namespace.
 
 use std::future::ready;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use http::Extensions;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::checking_worker::CheckingWorker;
-use super::handshake_check::LateCheck;
-use super::routing::{
-    Facts, Item, KeptRequest, MAX_LOST_WORKERS, Router, SocketStart, WorkerId, WorkerQuestion,
-};
+use super::checking_worker::RETRY_PAUSE;
+use super::handshake_check::NO_BACKEND;
+use super::routing::{Facts, Item, Router, SocketStart, WorkerQuestion};
 use super::socket_handle::VerdictSender;
 use crate::adapter::Activity;
 #[cfg(feature = "planted-bugs")]
 use crate::gateway::planted::GatewayBug;
-use crate::gateway::protocol::{
-    Abilities, ConnectionNumber, Json, OLDEST_CLAIM, SocketNumber, Verdict,
-};
+use crate::gateway::protocol::{ConnectionNumber, Json, OLDEST_CLAIM, SocketNumber, Verdict};
 use crate::gateway::{Gateway, Placement};
 use crate::protocol::engineio::ServerCause;
 use crate::server::{
-    ConnectError, EventError, Forbidden, Handshake, HandshakeDetails, Io, NamespaceHandle,
-    NoWorker, ParentNamespace, Reason, RecoveryChecker, RoomEvent, Socket,
+    ConnectError, EventError, Io, NamespaceHandle, NoWorker, ParentNamespace, Reason,
+    RecoveryChecker, RoomEvent, Socket,
 };
-use crate::transport::HandshakeRefusal;
+use crate::transport::PartialAccess;
 use crate::util::metrics::DROPS_EVENT_ENDED;
 use crate::util::metrics::worker_metrics::CLIENTS_TURNED_AWAY;
-
-/// What a client reads in the 503 if no worker can serve it.
-const NO_BACKEND: &str = "no backend";
-
-/// A question that has failed is repeated after this pause, so that it cannot spin.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Adds the parent that creates a namespace only if a worker says that it exists.
 pub(crate) fn add_parent(io: &Io, gateway: Weak<Gateway>) -> ParentNamespace {
@@ -47,9 +34,11 @@ pub(crate) fn add_parent(io: &Io, gateway: Weak<Gateway>) -> ParentNamespace {
         let question = WorkerQuestion::Namespace(format!("{},{auth}", Json(name)).into());
         async move {
             if let Some(gateway) = gateway
-                && let Ok((verdict, _)) = gateway.verdict(question).await
+                && let wanted = gateway.active_or_any_worker()
+                && let Ok(Some((verdict, _))) =
+                    gateway.ask_worker(wanted, |_| Some(question.clone())).await
             {
-                return Ok(verdict == Verdict::Accepted);
+                return Ok(Verdict::parse(&verdict) == Some(Verdict::Accepted));
             }
             sleep(RETRY_PAUSE).await;
             Err(NoWorker)
@@ -57,29 +46,16 @@ pub(crate) fn add_parent(io: &Io, gateway: Weak<Gateway>) -> ParentNamespace {
     })
 }
 
-fn handshake_question(handshake: &Handshake) -> WorkerQuestion {
-    let HandshakeDetails { url, headers, address, secure, .. } =
-        HandshakeDetails::new(handshake, Value::Null);
-    let request = json!({
-        "id": &*handshake.sid,
-        "url": url,
-        "method": "GET",
-        "headers": headers,
-        "address": address,
-        "port": handshake.address.port(),
-        "secure": secure,
-    });
-    WorkerQuestion::Handshake(request.to_string().into())
-}
-
 impl RecoveryChecker for Gateway {
     fn prepare(self: Arc<Self>, socket: Socket) -> BoxFuture<'static, Result<(), ConnectError>> {
         Box::pin(async move {
-            if self.router().workers.unreleased().next().is_none() {
+            if self.router().workers.unreleased().next().is_some() {
+                socket.recipient().hold_packets();
+            } else if socket.handshake().extensions.get() == Some(&PartialAccess::NotAdmittedYet) {
+                // With `skip_middlewares`, a recovery does not wait for a worker.
                 return Ok(());
             }
-            socket.recipient().hold_packets();
-            self.check_late_handshake(&socket).await
+            self.require_admission(&socket).await
         })
     }
 
@@ -126,10 +102,7 @@ impl Gateway {
     }
 
     pub(crate) fn add_hooks(self: &Arc<Self>) {
-        let gateway = self.clone();
-        self.io.engine().check_handshake(Arc::new(move |handshake| {
-            Box::pin(gateway.clone().check_handshake(handshake))
-        }));
+        self.io.engine().set_application(self.clone());
         let gateway = self.clone();
         self.io.on_new_namespace(move |namespace| {
             if namespace.is_child_of(&gateway.parent) {
@@ -215,166 +188,18 @@ impl Gateway {
         });
     }
 
-    /// A refused handshake is the best answer while there is no worker: the official client
-    /// reports a `connect_error`, and also tries again. But a handshake names no namespace, so it
-    /// must pass if this node serves any namespace without workers. It has no token either, so
-    /// with tokens it passes until a client with a valid one has waited in vain. Standbys cannot
-    /// check a handshake, so the same handshakes pass during a failover. The others wait for its end.
-    async fn check_handshake(
-        self: Arc<Self>,
-        handshake: Handshake,
-    ) -> Result<Extensions, HandshakeRefusal> {
-        if self.leaves_to_other_node(&handshake) {
-            return Err(HandshakeRefusal::Unavailable("this node has no worker; try another node"));
-        }
-        let mut extensions = Extensions::new();
-        let worker = self.checking_worker();
-        let is_missing = worker == CheckingWorker::Missing;
-        let has_waited = self.has_waited_in_vain.fetch_and(is_missing, Ordering::Relaxed);
-        let must_pass = || {
-            (self.io.tokens().is_some() && !has_waited)
-                || !self.io.has_only_children_of(&self.parent)
-        };
-        let is_late = match worker {
-            CheckingWorker::Found(id) if !self.checks_requests(id) => return Ok(extensions),
-            CheckingWorker::Found(_) => false,
-            CheckingWorker::OnlyStandbys if !self.any_worker(|it| it.checks_requests) => {
-                return Ok(extensions);
-            }
-            CheckingWorker::OnlyStandbys | CheckingWorker::Missing => must_pass(),
-        };
-        if is_late {
-            extensions.insert(LateCheck::default());
-            return Ok(extensions);
-        }
-        match self.stopping.run_until_cancelled(self.verdict(handshake_question(&handshake))).await
-        {
-            Some(Ok((Verdict::Accepted, _))) => Ok(extensions),
-            Some(Ok((Verdict::KeepsRequest, worker))) => {
-                extensions.insert(KeptRequest { id: handshake.sid, worker });
-                Ok(extensions)
-            }
-            Some(Ok((Verdict::Refused(message), _))) => {
-                let message = (!message.is_empty()).then_some(message);
-                Err(HandshakeRefusal::Forbidden(Forbidden { message }))
-            }
-            Some(Err(NoWorker)) | None => {
-                CLIENTS_TURNED_AWAY.add(1);
-                Err(HandshakeRefusal::Unavailable(NO_BACKEND))
-            }
-        }
-    }
-
     /// Closes the connection of a client that no worker takes. Official clients try again after that,
     /// but never after a CONNECT_ERROR. The returned error does not reach the client: a closed outbox
     /// takes no packets.
-    fn turn_away(&self, socket: &Socket) -> ConnectError {
+    pub(super) fn turn_away(&self, socket: &Socket) -> ConnectError {
         CLIENTS_TURNED_AWAY.add(1);
         socket.conn().close_because(ServerCause::NoWorker);
         ConnectError::new(NO_BACKEND)
     }
 
     /// Whether a client waits for a worker without a limit. A close would also end its other sockets.
-    fn must_stay(&self, socket: &Socket) -> bool {
+    pub(super) fn must_stay(&self, socket: &Socket) -> bool {
         socket.conn().has_connected_socket()
-    }
-
-    fn checks_requests(&self, worker: WorkerId) -> bool {
-        self.router().workers.get(worker).is_none_or(|worker| worker.abilities.checks_requests)
-    }
-
-    fn any_worker(&self, has: impl Fn(&Abilities) -> bool) -> bool {
-        self.router().workers.active().any(|worker| has(&worker.abilities))
-    }
-
-    /// Like a CONNECT, a check waits for a failover beyond `gateway.no_worker_timeout`.
-    async fn wait_for_checking_worker(&self) -> Result<WorkerId, NoWorker> {
-        loop {
-            match self.checking_worker() {
-                CheckingWorker::Found(worker) => return Ok(worker),
-                CheckingWorker::OnlyStandbys => self.wait_for_active_worker().await,
-                CheckingWorker::Missing => self.wait_for_worker().await?,
-            }
-        }
-    }
-
-    async fn wait_for_worker(&self) -> Result<(), NoWorker> {
-        let waiting = async {
-            loop {
-                let changed = self.signals.worker_available.notified();
-                if self.router().workers.available(Instant::now()).is_some() {
-                    return;
-                }
-                changed.await;
-            }
-        };
-        timeout(self.config.no_worker_timeout, waiting).await.map_err(|_elapsed| {
-            self.note_wait_in_vain();
-            NoWorker
-        })
-    }
-
-    /// Asks a worker to allow a handshake or a namespace. Asks another if the worker is lost.
-    /// A slow worker has as much time as for its middleware.
-    async fn verdict(&self, question: WorkerQuestion) -> Result<(Verdict, WorkerId), NoWorker> {
-        let asking = async {
-            let mut lost_workers = 0;
-            while lost_workers < MAX_LOST_WORKERS {
-                let worker = self.wait_for_checking_worker().await?;
-                if matches!(question, WorkerQuestion::Handshake(_)) && !self.checks_requests(worker)
-                {
-                    return Ok((Verdict::Accepted, worker));
-                }
-                let (sender, answer) = oneshot::channel();
-                if !self.route(|it, _| it.send_question(worker, question.clone(), Some(sender))) {
-                    sleep(RETRY_PAUSE).await;
-                } else if let Ok(text) = answer.await {
-                    // A malformed verdict refuses.
-                    let verdict = Verdict::parse(&text).unwrap_or(Verdict::Refused(String::new()));
-                    return Ok((verdict, worker));
-                } else {
-                    lost_workers += 1;
-                }
-            }
-            Err(NoWorker)
-        };
-        let limit = self.config.no_worker_timeout + self.io.connect_timeout();
-        timeout(limit, asking).await.unwrap_or(Err(NoWorker))
-    }
-
-    /// Lets a worker check the handshake of this socket, if it has a [`LateCheck`].
-    async fn check_late_handshake(&self, socket: &Socket) -> Result<(), ConnectError> {
-        let Some(LateCheck(result)) = socket.handshake().extensions.get() else { return Ok(()) };
-        match result.get_or_try_init(|| self.late_verdict(socket)).await {
-            Ok(_) | Err(None) => Ok(()),
-            Err(Some(error)) => Err(error),
-        }
-    }
-
-    /// Fails with `None` if the socket has left before a verdict.
-    async fn late_verdict(
-        &self,
-        socket: &Socket,
-    ) -> Result<Option<KeptRequest>, Option<ConnectError>> {
-        let handshake = socket.handshake();
-        while socket.recipient().is_connecting() {
-            match self.verdict(handshake_question(handshake)).await {
-                Ok((Verdict::Accepted, _)) => return Ok(None),
-                Ok((Verdict::KeepsRequest, worker)) => {
-                    return Ok(Some(KeptRequest { id: handshake.sid.clone(), worker }));
-                }
-                Ok((Verdict::Refused(message), _)) => {
-                    // The next handshake of the client gets this refusal, which does not stop it.
-                    socket.conn().close_because(ServerCause::WorkerClosed);
-                    return Err(Some(ConnectError::new(message)));
-                }
-                Err(NoWorker) if self.must_stay(socket) || socket.recipient().is_held() => {
-                    sleep(RETRY_PAUSE).await
-                }
-                Err(NoWorker) => return Err(Some(self.turn_away(socket))),
-            }
-        }
-        Err(None)
     }
 
     /// Whether the required check of a recovery can follow the claim. That depends on the workers,
@@ -395,7 +220,7 @@ impl Gateway {
 
     /// The middleware: waits for the verdict of the worker's middleware.
     async fn admit(self: Arc<Self>, socket: Socket) -> Result<(), ConnectError> {
-        self.check_late_handshake(&socket).await?;
+        self.require_admission(&socket).await?;
         if socket.recovered() && self.checks_after_claim(&socket).await? {
             socket.recipient().hold_packets();
             return Ok(());

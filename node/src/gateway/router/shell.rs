@@ -2,11 +2,11 @@
 
 use std::mem::take;
 use std::ops::Deref;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 
 use tokio::sync::{Notify, oneshot, watch};
 
+use super::checking_worker::WaitingQuestions;
 use super::ended_addresses::EndedAddresses;
 use super::handshake_check::kept_request;
 use super::item_writer::ItemWriter;
@@ -25,9 +25,7 @@ use crate::server::{Conn, Socket};
 pub(crate) struct Signals {
     pub(super) worker_available: Notify,
     pub(super) placement_due: Notify,
-    /// Whether a check waits for `failover_ended`. See `checking_worker.rs`.
-    pub(super) awaits_active_worker: AtomicBool,
-    pub(super) failover_ended: Notify,
+    pub(super) waiting_questions: WaitingQuestions,
     pub(super) outbox_watched: Notify,
     pub(super) end_query_due: Notify,
     pub(super) channel_check_due: Notify,

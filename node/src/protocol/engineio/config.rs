@@ -91,7 +91,10 @@ pub struct InvalidSetting {
 
 /// The upper limit for `max_payload_bytes`: 1 GiB. It leaves room for the overhead that is added
 /// to the size of a message.
-const MAX_PAYLOAD_BYTES: usize = 1 << 30;
+pub(crate) const MAX_PAYLOAD_BYTES: usize = 1 << 30;
+
+/// The handshake contains the intervals in milliseconds. No proxy keeps an idle connection for a day.
+pub(crate) const LONGEST_TIMEOUT: Duration = Duration::from_hours(24);
 
 /// Whether a request can have this path (RFC 3986, section 3.3). Clients resolve `.` and `..`
 /// before they send a request.
@@ -121,9 +124,7 @@ impl EngineConfig {
         require(!self.ping_interval.is_zero(), "ping_interval", "must be more than zero")?;
         require(!self.ping_timeout.is_zero(), "ping_timeout", "must be more than zero")?;
         require(!self.upgrade_timeout.is_zero(), "upgrade_timeout", "must be more than zero")?;
-        // The handshake contains the intervals in milliseconds. No proxy keeps an idle connection
-        // for a day.
-        let day = Duration::from_secs(24 * 60 * 60);
+        let day = LONGEST_TIMEOUT;
         require(self.ping_interval <= day, "ping_interval", "must not exceed a day")?;
         require(self.ping_timeout <= day, "ping_timeout", "must not exceed a day")?;
         require(self.upgrade_timeout <= day, "upgrade_timeout", "must not exceed a day")?;

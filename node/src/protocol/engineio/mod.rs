@@ -20,6 +20,7 @@ pub mod v3;
 pub use close_reason::CloseReason;
 pub(crate) use close_reason::{CloseCause, DISCONNECTS_TARGET, ServerCause};
 pub use config::{EngineConfig, InvalidSetting};
+pub(crate) use config::{LONGEST_TIMEOUT, MAX_PAYLOAD_BYTES};
 pub(crate) use connection::{Connection, Output};
 pub(crate) use encoding::Encoding;
 pub use encoding::Revision;

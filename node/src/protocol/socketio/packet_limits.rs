@@ -18,8 +18,8 @@ pub struct PacketLimits {
     pub max_depth: u16,
 }
 
-/// The limits of an application's own parser that differ from its library's defaults. As an
-/// extension of a handshake, they replace the node's settings for that connection.
+/// The limits of an application's own parser that differ from its library's defaults. As
+/// options of a connection, they replace the node's settings for it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub(crate) struct ParserLimits {

@@ -14,7 +14,7 @@ use crate::adapter::Outbox;
 use crate::protocol::engineio::{EngineConfig, ServerCause};
 use crate::raft::Status;
 use crate::server::objects::server_object::Io;
-use crate::transport::{
+use crate::transport::{ConnectionOptions, 
     Accept, Admitted, ConnectionHandler, Denied, Engine, Handshake, Refusal, Transport,
 };
 
@@ -97,7 +97,9 @@ impl Accept for Io {
     }
 
     fn accept(&self, handshake: Arc<Handshake>, outbox: Arc<Outbox>) -> Box<dyn ConnectionHandler> {
-        let connect_by = Instant::now() + self.0.settings.connect_timeout;
+        let options = handshake.extensions.get::<ConnectionOptions>();
+        let timeout = options.and_then(|options| options.connect_timeout);
+        let connect_by = Instant::now() + timeout.unwrap_or(self.0.settings.connect_timeout);
         Box::new(ConnectionSockets::new(self.clone(), handshake, outbox, connect_by))
     }
 

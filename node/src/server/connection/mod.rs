@@ -56,9 +56,9 @@ use crate::protocol::engineio::{
     CloseReason, DISCONNECTS_TARGET, Message, TransportKind, query_parameter,
 };
 use crate::protocol::socketio;
-use crate::protocol::socketio::{InNamespace, NamespaceMap, Output, ParserLimits};
+use crate::protocol::socketio::{InNamespace, NamespaceMap, Output};
 use crate::state::{SessionId, SocketId};
-use crate::transport::{ConnectionHandler, DropCounter, Handshake};
+use crate::transport::{ConnectionHandler, ConnectionOptions, DropCounter, Handshake};
 use crate::util::limits::RateUsage;
 use crate::util::metrics;
 
@@ -167,10 +167,13 @@ impl ConnectionSockets {
         outbox: Arc<Outbox>,
         connect_by: Instant,
     ) -> Self {
-        let parser_limits = handshake.extensions.get::<ParserLimits>().copied().unwrap_or_default();
+        let options = handshake.extensions.get::<ConnectionOptions>();
+        let parser_limits = options.map(|options| options.parser_limits).unwrap_or_default();
         outbox.set_parser_limits(parser_limits);
         let packet_limits = io.cluster().packet_limits().replaced_by(parser_limits);
-        let limits = socketio::Limits::for_payloads(io.max_payload_bytes(), packet_limits);
+        let max_payload_bytes = options.and_then(|options| options.max_payload_bytes);
+        let max_payload_bytes = max_payload_bytes.unwrap_or_else(|| io.max_payload_bytes());
+        let limits = socketio::Limits::for_payloads(max_payload_bytes, packet_limits);
         let core = socketio::Client::for_revision(outbox.revision(), connect_by, limits)
             .with_decoder(io.cluster().encoder().decoder());
         let found_session = handshake.extensions.get::<FoundSession>().cloned().map(Box::new);

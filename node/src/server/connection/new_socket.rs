@@ -22,6 +22,7 @@ use crate::server::namespace::namespace_table::NamespaceGuard;
 use crate::server::objects::namespace_object::NamespaceInner;
 use crate::server::objects::socket_object::Socket;
 use crate::state::{SessionId, SocketId};
+use crate::transport::PartialAccess;
 use crate::util::limits::RateUsage;
 use crate::util::metrics;
 
@@ -138,6 +139,12 @@ impl ConnectionSockets {
         guard: Option<NamespaceGuard>,
         auth: ConnectAuth,
     ) {
+        // Only the namespaces of workers have a sink.
+        if self.shared.handshake.extensions.get() == Some(&PartialAccess::OnlyApplication)
+            && namespace.handlers().sink.is_none()
+        {
+            return self.refuse(namespace.name(), &ConnectError::new("Origin not allowed"));
+        }
         // Clients of Engine.IO 3 cannot recover a socket: their CONNECT packet carries no `pid`.
         let recoverable = auth.text.as_deref().filter(|_| self.outbox.revision() == Revision::V4);
         let claim = recoverable.and_then(|auth| namespace.adapter.claim_of(auth));

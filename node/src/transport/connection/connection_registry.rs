@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use hashbrown::HashMap;
+use http::{HeaderMap, HeaderValue};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::debug;
 
 use super::end_turns::EndTurns;
 use crate::adapter::{Outbox, OutboxSize};
-use crate::protocol::engineio::{Revision, ServerCause, Sid, TransportKind};
+use crate::protocol::engineio::{EngineConfig, Revision, ServerCause, Sid, TransportKind};
 use crate::transport::polling::PollingCommand;
 use crate::transport::shutdown::ShutdownPhases;
 use crate::util::limits::{Rate, RateUsage};
@@ -23,6 +24,17 @@ pub(crate) struct ConnectionHandle {
     pub(crate) outbox: Arc<Outbox>,
     /// Passes HTTP requests to the connection. `None` once the connection is a WebSocket.
     pub(crate) commands: Option<mpsc::Sender<PollingCommand>>,
+    /// `None` without workers, and once the connection is a WebSocket.
+    pub(crate) terms: Option<Arc<ConnectionTerms>>,
+}
+
+/// What the application has decided at the handshake, for the connection's later requests.
+pub(crate) struct ConnectionTerms {
+    pub(crate) config: Arc<EngineConfig>,
+    /// The application's CORS headers. `None` if the settings give them.
+    pub(crate) cors: Option<HeaderMap>,
+    /// An origin that `engine.check_origin` accepts only because the application allows it.
+    pub(crate) foreign_origin: Option<HeaderValue>,
 }
 
 /// The connections of this node, in shards so that threads rarely wait for one another.
@@ -190,9 +202,9 @@ impl RegistryGuard {
 
     /// Refuses requests to this connection from now on.
     pub(crate) fn stop_polling(&self) {
-        let commands =
-            self.connections.shard(self.sid).get_mut(&self.sid).and_then(|h| h.commands.take());
-        drop(commands);
+        let take = |handle: &mut ConnectionHandle| (handle.commands.take(), handle.terms.take());
+        let taken = self.connections.shard(self.sid).get_mut(&self.sid).map(take);
+        drop(taken);
     }
 
     /// Removes the connection, so that requests cannot find it any more.
@@ -207,7 +219,7 @@ impl RegistryGuard {
         if outbox.size().bytes == 0 {
             return None;
         }
-        let handle = ConnectionHandle { outbox: Arc::clone(outbox), commands: None };
+        let handle = ConnectionHandle { outbox: Arc::clone(outbox), commands: None, terms: None };
         self.connections.flushing.locked().insert(self.sid, handle);
         Some(FlushingGuard { connections: Arc::clone(&self.connections), sid: self.sid })
     }
@@ -279,7 +291,7 @@ mod tests {
         });
         let mut registrations = Vec::new();
         for (n, outbox) in (0..).zip(&outboxes) {
-            let handle = ConnectionHandle { outbox: outbox.clone(), commands: None };
+            let handle = ConnectionHandle { outbox: outbox.clone(), commands: None, terms: None };
             registrations.push(connections.register(Sid::new(1, [n; 9]), handle));
         }
         assert_eq!(disconnect_fullest(&connections, 5_000), 2);

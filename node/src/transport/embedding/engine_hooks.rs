@@ -9,11 +9,12 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::request::Parts;
-use http::{Extensions, HeaderMap, HeaderValue, Request, Response, header};
+use http::{HeaderMap, HeaderValue, Request, Response, header};
 
 use crate::protocol::engineio::RequestError;
 use crate::util::metrics::events::Visitor;
 
+use crate::transport::application::ApplicationServer;
 use crate::transport::connection::connection_registry::Connections;
 use crate::transport::connection_handler::Handshake;
 use crate::transport::http::cors::AllowOrigin;
@@ -39,8 +40,8 @@ pub(crate) struct EngineHooks {
     pub(crate) minifies_client: bool,
     middleware: Vec<Arc<Middleware>>,
     allow_request: Option<Arc<AllowRequest>>,
-    pub(crate) check_handshake: Option<Arc<CheckHandshake>>,
-    pub(crate) report_refusal: Option<Arc<ReportRefusal>>,
+    pub(crate) application: Option<Arc<dyn ApplicationServer>>,
+    report_refusal: Option<Arc<ReportRefusal>>,
     initial_headers: Vec<Arc<EditHeaders>>,
     headers: Vec<Arc<EditHeaders>>,
     connection: Vec<Arc<OnConnection>>,
@@ -50,8 +51,6 @@ pub(crate) struct EngineHooks {
 
 type Middleware = dyn Fn(Exchange) -> BoxFuture<'static, Result<Exchange, Halt>> + Send + Sync;
 type AllowRequest = dyn Fn(Parts) -> BoxFuture<'static, Result<(), Forbidden>> + Send + Sync;
-type CheckHandshake =
-    dyn Fn(Handshake) -> BoxFuture<'static, Result<Extensions, HandshakeRefusal>> + Send + Sync;
 type ReportRefusal = dyn Fn(Visitor, &str) + Send + Sync;
 type EditHeaders = dyn Fn(&mut HeaderMap, &Parts) + Send + Sync;
 type OnConnection = dyn Fn(&Arc<Handshake>) + Send + Sync;
@@ -91,13 +90,6 @@ impl<T: Into<String>> From<T> for Forbidden {
     fn from(message: T) -> Self {
         Self { message: Some(message.into()) }
     }
-}
-
-/// Why a service of the node refuses a handshake.
-pub(crate) enum HandshakeRefusal {
-    Forbidden(Forbidden),
-    /// The response is 503, with this text.
-    Unavailable(&'static str),
 }
 
 /// A refused request. The official server reports it by the event `connection_error`.
@@ -252,10 +244,10 @@ impl Engine {
         self.connections.get().map_or(0, |connections| connections.len())
     }
 
-    /// Sets the gateway's check of handshakes. It runs after the middleware, `allow_request` and
-    /// the rate limits, and returns extensions for the handshake. It does not see the final `sid`.
-    pub(crate) fn check_handshake(&self, check: Arc<CheckHandshake>) {
-        self.register(|hooks| hooks.check_handshake = Some(check.clone()));
+    /// Sets the server that decides about each handshake, after the middleware, `allow_request` and
+    /// the rate limits.
+    pub(crate) fn set_application(&self, application: Arc<dyn ApplicationServer>) {
+        self.register(|hooks| hooks.application = Some(application.clone()));
     }
 
     /// Sets the function that gets the client and the reason of each handshake that is denied.
@@ -332,6 +324,14 @@ impl EngineHooks {
         request: &Request<B>,
     ) -> Option<BoxFuture<'static, Result<(), Forbidden>>> {
         self.allow_request.as_ref().map(|allow| allow(head(request)))
+    }
+
+    /// Reports a denied handshake. Does nothing without a `visitor` or a `reason`.
+    pub(crate) fn report_denial(&self, visitor: Option<Visitor>, reason: Option<&str>) {
+        if let (Some(report), Some(visitor), Some(reason)) = (&self.report_refusal, visitor, reason)
+        {
+            report(visitor, reason);
+        }
     }
 
     pub(crate) fn edit(&self, headers: &mut HeaderMap, request: &Parts, is_initial: bool) {

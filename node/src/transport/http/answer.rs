@@ -11,7 +11,7 @@ use tracing::debug;
 
 use super::compression::{ContentEncoding, compress_response};
 use super::cookie::header_text;
-use crate::protocol::engineio::{RequestError, Sid, query_parameter};
+use crate::protocol::engineio::{CompressionConfig, RequestError, Sid, query_parameter};
 use crate::transport::Transport;
 use crate::transport::connection::connection_registry::Connections;
 use crate::transport::embedding::engine_hooks::{
@@ -60,8 +60,8 @@ impl RequestInfo {
 impl Transport {
     /// Completes the response to a request that was served.
     pub(in crate::transport) async fn complete(
-        &self,
         mut response: Response<Full<Bytes>>,
+        compression: Option<CompressionConfig>,
         info: &RequestInfo,
         hooks: &EngineHooks,
     ) -> Response<Full<Bytes>> {
@@ -78,7 +78,7 @@ impl Transport {
             response.headers_mut().insert(header::X_XSS_PROTECTION, HeaderValue::from_static("0"));
         }
         let is_compressible = response.extensions().get::<Uncompressed>().is_none();
-        if let (Some(config), Some(encoding)) = (self.config.http_compression, info.encoding)
+        if let (Some(config), Some(encoding)) = (compression, info.encoding)
             && is_compressible
         {
             response = compress_response(config, encoding, response).await;
@@ -245,6 +245,16 @@ pub(crate) fn refusal(
     if is_upgrade {
         headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
+    response
+}
+
+/// A response with status 503.
+pub(super) fn unavailable(reason: String) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::from(reason));
+    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=UTF-8"));
+    headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     response
 }
 

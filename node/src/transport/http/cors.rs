@@ -4,8 +4,10 @@
 //! CORS only tells browsers which pages may read a response. It does not stop WebSockets. With
 //! `engine.check_origin`, the node itself refuses the requests of other pages.
 
+use std::sync::LazyLock;
+
 use http::uri::Authority;
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use regex::Regex;
 
 use crate::protocol::engineio::{CorsConfig, EngineConfig, Origins, origin_pattern};
@@ -83,17 +85,18 @@ impl Cors {
         request: &Request<B>,
         origin_hook: Option<&AllowOrigin>,
     ) -> bool {
-        let headers = request.headers();
-        let Some(origin) = origin_of(headers) else { return true };
+        !is_cross_origin(request.headers(), request.uri())
+            || self.allows_origin(request.headers(), origin_hook)
+    }
+
+    /// Whether the request has an origin that the policy or `origin_hook` allows.
+    pub(super) fn allows_origin(
+        &self,
+        request: &HeaderMap,
+        origin_hook: Option<&AllowOrigin>,
+    ) -> bool {
+        let Some(origin) = origin_of(request) else { return false };
         let origin = origin.to_str().unwrap_or_default();
-        let host = match headers.get(header::HOST) {
-            Some(host) => host.to_str().ok(),
-            // HTTP/2 names the host in the URI.
-            None => request.uri().authority().map(Authority::as_str),
-        };
-        if host.is_some_and(|host| is_page_of(origin, host)) {
-            return true;
-        }
         match (origin_hook, &self.0) {
             (Some(origin_hook), _) => origin_hook(Some(origin)),
             (None, Some(policy)) => policy.origin.accepts(origin),
@@ -102,8 +105,55 @@ impl Cors {
     }
 }
 
+/// Whether the request comes from a page of another server.
+pub(super) fn is_cross_origin(headers: &HeaderMap, uri: &Uri) -> bool {
+    let Some(origin) = origin_of(headers) else { return false };
+    let host = match headers.get(header::HOST) {
+        Some(host) => host.to_str().ok(),
+        // HTTP/2 names the host in the URI.
+        None => uri.authority().map(Authority::as_str),
+    };
+    !host.is_some_and(|host| is_page_of(origin.to_str().unwrap_or_default(), host))
+}
+
+fn is_cors_header(name: &HeaderName) -> bool {
+    name.as_str().starts_with("access-control-") || name == header::VARY
+}
+
+pub(super) fn cors_headers(response: &HeaderMap) -> HeaderMap {
+    let own = response.iter().filter(|(name, _)| is_cors_header(name));
+    own.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+pub(super) fn remove_cors_headers(response: &mut HeaderMap) {
+    let names: Vec<_> = response.keys().filter(|name| is_cors_header(name)).cloned().collect();
+    names.iter().for_each(|name| drop(response.remove(name)));
+}
+
+/// Whether the author of a response has rules for origins, even if they deny this one.
+pub(super) fn decides_cors(response: &HeaderMap) -> bool {
+    let lines = response.get_all(header::VARY).iter().filter_map(|line| line.to_str().ok());
+    response.contains_key(header::ACCESS_CONTROL_ALLOW_ORIGIN)
+        || lines.flat_map(|line| line.split(',')).any(|it| it.trim().eq_ignore_ascii_case("origin"))
+}
+
+/// Whether pages of `origin` may read this response.
+pub(super) fn grants(response: &HeaderMap, origin: &HeaderValue) -> bool {
+    let allowed = response.get(header::ACCESS_CONTROL_ALLOW_ORIGIN);
+    allowed.is_some_and(|allowed| allowed == origin || allowed == "*")
+}
+
+/// The headers that allow all that a preflight asks for. `None` if it has no origin.
+pub(super) fn reflect_preflight(request: &HeaderMap) -> Option<HeaderMap> {
+    static ALLOWING_ALL: LazyLock<Policy> = LazyLock::new(|| {
+        let origin = Origins::Reflected;
+        Policy::new(&CorsConfig { origin, credentials: true, ..CorsConfig::default() })
+    });
+    origin_of(request).map(|_| ALLOWING_ALL.decide(&Method::OPTIONS, request, None).headers)
+}
+
 /// An empty header is the same as none.
-fn origin_of(headers: &HeaderMap) -> Option<&HeaderValue> {
+pub(super) fn origin_of(headers: &HeaderMap) -> Option<&HeaderValue> {
     headers.get(header::ORIGIN).filter(|origin| !origin.is_empty())
 }
 

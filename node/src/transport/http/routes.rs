@@ -1,50 +1,31 @@
 //! Decides who answers an HTTP request: a page, the application, another node, or Engine.IO.
 
-use std::borrow::Cow;
 use std::net::SocketAddr;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Once};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
+use http::{HeaderMap, Method, Request, Response, StatusCode, Version, header};
 use http_body_util::Full;
-use hyper::upgrade::OnUpgrade;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tracing::{debug, error, warn};
+use tracing::{debug, warn};
 
-use super::answer::{RefusedRequest, RequestInfo, add_headers};
+use super::answer::{RefusedRequest, RequestInfo, add_headers, unavailable};
+use super::ask_application::{CorsSource, Inquiry};
 use super::body::RequestBody;
-use super::cookie::{header_text, set_cookie};
-use super::worker_proxy;
-use crate::adapter::{Deflate, Encoded, Outbox};
+use super::cors::{origin_of, reflect_preflight, remove_cors_headers};
+use crate::adapter::Deflate;
 use crate::protocol::engineio;
-use crate::protocol::engineio::{
-    Encoding, RequestError, Sid, TransportKind, TrustProxy, open_packet,
-};
-use crate::transport::connection::ConnectionTask;
-use crate::transport::connection::connection_registry::{ConnectionHandle, RegistryGuard};
-use crate::transport::connection_handler::{ConnectionHandler, Denied, Handshake, Refusal};
-use crate::transport::embedding::engine_hooks::{
-    EngineHooks, Forbidden, Halt, HandshakeRefusal, head,
-};
-use crate::transport::embedding::layer::Secure;
-use crate::transport::polling::{Polling, PollingCommand, empty};
+use crate::protocol::engineio::{Encoding, EngineConfig, RequestError, Sid, TransportKind};
+use crate::transport::application::{Answer, RequestKind};
+use crate::transport::connection::connection_registry::{ConnectionHandle, ConnectionTerms};
+use crate::transport::embedding::engine_hooks::{EngineHooks, Forbidden, Halt, head};
+use crate::transport::polling::{PollingCommand, empty};
 use crate::transport::relay::Relayed;
 use crate::transport::websocket::deflate::negotiate;
 use crate::transport::websocket::{Closing, WebSocket};
-use crate::transport::{Transport, connection, polling, websocket};
-use crate::util::limits::ExceededRate;
-use crate::util::lock::Lock as _;
-use crate::util::metrics::events::Visitor;
-use crate::util::{metrics, random};
-
-/// The delay between the response to a WebSocket handshake and the open packet. Some clients, such
-/// as those of the official test suites, begin to listen only after the handshake. They lose a
-/// packet that arrives in the same read, and an open packet without delay nearly always does. The
-/// official server sends it a moment later.
-const OPEN_DELAY: Duration = Duration::from_millis(1);
+use crate::transport::{Transport, polling, websocket};
 
 /// The delay before the node refuses a request or another WebSocket of a connection that has
 /// already upgraded. The refusal takes another path than the packets on the connection's
@@ -76,7 +57,23 @@ impl Transport {
             };
         }
         let origin_hook = hooks.allow_origin.as_deref();
-        let cors = self.cors.decide(request.method(), request.headers(), origin_hook);
+        let mut cors = self.cors.decide(request.method(), request.headers(), origin_hook);
+        if let Some(inquiry) = self.inquiry(&hooks, address) {
+            if page.is_some() {
+                if origin_of(request.headers()).is_some()
+                    && self.turn_away(&request, address).is_none()
+                    && let Some(headers) = inquiry.cors_of_script(head(&request)).await
+                {
+                    cors.headers = headers;
+                }
+            } else if request.method() == Method::OPTIONS {
+                let has_policy = !cors.headers.is_empty();
+                let request = Request::from_parts(head(&request), ());
+                if let Some(response) = self.answer_preflight(&inquiry, request, has_policy).await {
+                    return response;
+                }
+            }
+        }
         let (mut response, headers) = match (cors.preflight, page) {
             (Some(status), _) => (empty(status), cors.headers),
             (None, Some(page)) => (page, cors.headers),
@@ -84,6 +81,46 @@ impl Transport {
         };
         add_headers(&mut response, headers);
         response
+    }
+
+    /// `None` if the node has no workers.
+    pub(super) fn inquiry<'a>(
+        &'a self,
+        hooks: &'a EngineHooks,
+        peer: SocketAddr,
+    ) -> Option<Inquiry<'a>> {
+        Some(Inquiry { transport: self, application: hooks.application.as_ref()?, hooks, peer })
+    }
+
+    /// Answers a preflight for the application. Returns `None` if the settings must answer it.
+    /// `has_policy` tells whether they have any CORS headers for it.
+    async fn answer_preflight(
+        &self,
+        inquiry: &Inquiry<'_>,
+        request: Request<()>,
+        has_policy: bool,
+    ) -> Option<Response<Full<Bytes>>> {
+        // A browser can send a preflight before each poll, and those must not wait for a worker. Only
+        // a page that could read the response to the handshake knows the sid.
+        if has_sid(&request) {
+            let mut response = empty(StatusCode::NO_CONTENT);
+            *response.headers_mut() = reflect_preflight(request.headers())?;
+            return Some(response);
+        }
+        if let Some(refusal) = self.turn_away(&request, inquiry.peer) {
+            return (!has_policy).then(|| refusal.unwrap_or_else(|_| empty(StatusCode::FORBIDDEN)));
+        }
+        let (request, ()) = request.into_parts();
+        match inquiry.ask(RequestKind::Preflight, request.clone(), self.new_sid()).await {
+            Answer::Responded(answer) => {
+                let source =
+                    inquiry.cors_source(&request, answer.response.headers(), &answer.options);
+                let applies = matches!(source, CorsSource::Application(_)) || !has_policy;
+                applies.then(|| answer.response.map(Full::new))
+            }
+            Answer::Unavailable(why) => (!has_policy).then(|| unavailable(why.to_owned())),
+            Answer::Admitted(_) | Answer::Forbidden(_) => None,
+        }
     }
 
     /// Runs the hooks, and serves the request. Returns the response, and headers to add to it.
@@ -96,19 +133,31 @@ impl Transport {
     ) -> (Response<Full<Bytes>>, HeaderMap) {
         let is_upgrade = websocket::is_upgrade(request.headers());
         let info = RequestInfo::new(&request, address, is_upgrade, hooks);
-        let origin_hook = hooks.allow_origin.as_deref();
         let visitor = self.visitor(&request, address);
-        let report_denial = |reason: Option<&str>| {
-            if let (Some(report), Some(visitor), Some(reason)) =
-                (&hooks.report_refusal, visitor, reason)
-            {
-                report(visitor, reason);
-            }
-        };
-        if self.config.check_origin && !self.cors.accepts_page(&request, origin_hook) {
+        let report_denial = |reason: Option<&str>| hooks.report_denial(visitor, reason);
+        let refuse_origin = || {
             let refused = RefusedRequest::from(Forbidden::from("Origin not allowed"));
             report_denial(refused.denial());
-            return (self.refuse(refused, &info, hooks), headers);
+            self.refuse(refused, &info, hooks)
+        };
+        let is_new = !has_sid(&request);
+        let is_foreign = self.config.check_origin
+            && !self.cors.accepts_page(&request, hooks.allow_origin.as_deref());
+        match self.inquiry(hooks, address) {
+            _ if !is_foreign => {}
+            None => return (refuse_origin(), headers),
+            Some(inquiry) if is_new => {
+                if let Some(refusal) = self.turn_away(&request, address) {
+                    return (refusal.unwrap_or_else(|it| self.refuse(it, &info, hooks)), headers);
+                }
+                match inquiry.allows_origin_explicitly(head(&request)).await {
+                    Ok(true) => {}
+                    Ok(false) => return (refuse_origin(), headers),
+                    Err(why) => return (unavailable(why.to_owned()), headers),
+                }
+            }
+            // Only the connection's owner knows which origin the application has allowed.
+            Some(_) => {}
         }
         // hyper would send the 101, and then end the stream. A relay would hide the version.
         if is_upgrade && request.version() == Version::HTTP_10 {
@@ -128,9 +177,18 @@ impl Transport {
                 return (self.refuse(RequestError::UnknownSid.into(), &info, hooks), headers);
             }
         };
-        let (served, headers) = match hooks.run_middleware(request, headers.clone()).await {
+        let mut terms = hooks.application.as_ref().and_then(|_| self.terms_of(&request));
+        let allowed_origin = terms.as_ref().and_then(|terms| terms.foreign_origin.as_ref());
+        if is_foreign && !is_new && allowed_origin != origin_of(request.headers()) {
+            return (refuse_origin(), headers);
+        }
+        let (served, mut headers) = match hooks.run_middleware(request, headers.clone()).await {
+            Ok((request, headers)) if !has_sid(&request) => {
+                (self.open(request, address, hooks, is_foreign, &mut terms).await, headers)
+            }
             Ok((request, headers)) => {
-                (Arc::clone(&self).serve_engine(request, address, hooks).await, headers)
+                let served = Arc::clone(&self).continue_connection(request, self.config_of(&terms));
+                (served.await.map_err(RefusedRequest::from), headers)
             }
             Err(Halt::Failed) => (Err(RefusedRequest::middleware_failure()), headers),
             Err(Halt::Answered(response)) => {
@@ -140,60 +198,40 @@ impl Transport {
             }
         };
         report_denial(served.as_ref().err().and_then(RefusedRequest::denial));
+        if let Some(cors) = terms.as_ref().and_then(|terms| terms.cors.clone()) {
+            remove_cors_headers(&mut headers);
+            headers.extend(cors);
+        }
         match served {
-            Ok(response) => (self.complete(response, &info, hooks).await, headers),
+            Ok(response) => {
+                let compression = self.config_of(&terms).http_compression;
+                (Self::complete(response, compression, &info, hooks).await, headers)
+            }
             // The official server sends this response without the headers from its middleware.
             Err(refused) if is_upgrade => (self.refuse(refused, &info, hooks), HeaderMap::new()),
             Err(refused) => (self.refuse(refused, &info, hooks), headers),
         }
     }
 
-    /// `None` unless the request opens a connection.
-    fn visitor<B>(&self, request: &Request<B>, peer: SocketAddr) -> Option<Visitor> {
-        let query = request.uri().query().unwrap_or_default();
-        let headers = request.headers();
-        engineio::query_parameter(query, "sid").is_none().then(|| {
-            let address = self.client_address(headers, peer).ip();
-            Visitor::new(address, query, |name| headers.get(name).map(HeaderValue::as_bytes))
-        })
+    /// What the application has decided for the polling connection that this request continues.
+    fn terms_of<B>(&self, request: &Request<B>) -> Option<Arc<ConnectionTerms>> {
+        self.connections.get(engineio::Request::sid(request.uri().query()?)?)?.terms
     }
 
-    async fn serve_engine(
-        self: Arc<Self>,
-        request: Request<RequestBody>,
-        address: SocketAddr,
-        hooks: &EngineHooks,
-    ) -> Result<Response<Full<Bytes>>, RefusedRequest> {
-        let is_upgrade = websocket::is_upgrade(request.headers());
-        let query = request.uri().query().unwrap_or_default();
-        let is_get = request.method() == Method::GET;
-        let parsed = engineio::Request::parse(query, is_get, is_upgrade, &self.config);
-        // The official server checks the revision last, so the hook also gets handshakes with a
-        // wrong revision.
-        let is_handshake = matches!(
-            parsed,
-            Ok(engineio::Request::Open { .. }) | Err(RequestError::UnsupportedProtocolVersion)
-        );
-        if is_handshake && let Some(allowed) = hooks.allow(&request) {
-            allowed.await?;
-        }
-        match parsed? {
-            engineio::Request::Open { transport, encoding } => {
-                self.open(request, transport, encoding, address, hooks).await
-            }
-            engineio::Request::Continue { sid, transport, encoding } => {
-                Ok(self.continue_connection(request, is_upgrade, sid, transport, encoding).await?)
-            }
-        }
+    pub(super) fn config_of<'a>(
+        &'a self,
+        terms: &'a Option<Arc<ConnectionTerms>>,
+    ) -> &'a Arc<EngineConfig> {
+        terms.as_ref().map_or(&self.config, |terms| &terms.config)
     }
 
     /// The response to the handshake of a WebSocket, and the compression that it agrees on.
-    fn accept_websocket(
-        &self,
+    pub(super) fn accept_websocket(
         request: &Request<RequestBody>,
+        config: &EngineConfig,
     ) -> Result<(Response<Full<Bytes>>, Option<Deflate>), RequestError> {
         let mut response = websocket::accept(request).ok_or(RequestError::BadRequest)?;
-        let config = self.config.websocket_compression;
+        let config = config.websocket_compression;
         let agreed = config.and_then(|config| negotiate(request.headers(), config));
         let (deflate, answer) = agreed.unzip();
         if let Some(answer) = answer {
@@ -204,18 +242,17 @@ impl Transport {
 
     /// Waits until the response to the handshake is written, and returns the WebSocket. Returns
     /// `None` if the client went away.
-    async fn upgraded(
-        &self,
+    pub(super) async fn upgraded(
         sid: Sid,
         request: Request<RequestBody>,
         encoding: Encoding,
         deflate: Option<Deflate>,
+        max_bytes: usize,
     ) -> Option<(WebSocket, Bytes)> {
         let needs_close_frame = websocket::needs_close_frame(request.headers());
         match hyper::upgrade::on(request).await {
             Ok(upgraded) => {
                 let (stream, read_ahead) = websocket::into_stream(upgraded);
-                let max_bytes = self.config.max_payload_bytes;
                 let mut websocket = WebSocket::new(stream, encoding, deflate, max_bytes);
                 websocket.needs_close_frame = needs_close_frame;
                 Some((websocket, read_ahead))
@@ -228,248 +265,20 @@ impl Transport {
     }
 }
 
-/// Opens a connection: checks the handshake, creates the handler and starts the task.
-impl Transport {
-    /// Opens a connection, if the limits and the application allow it.
-    async fn open(
-        self: Arc<Self>,
-        mut request: Request<RequestBody>,
-        transport: TransportKind,
-        encoding: Encoding,
-        address: SocketAddr,
-        hooks: &EngineHooks,
-    ) -> Result<Response<Full<Bytes>>, RefusedRequest> {
-        if let Err(refusal) = self.acceptor.ready() {
-            return Ok(refuse_for_now(refusal));
-        }
-        if let Err(exceeded) = self.check_connection_rate(&request, address) {
-            return refuse_rate_limited(exceeded);
-        }
-        if let Some(check) = &hooks.check_handshake {
-            let mut copy = Request::from_parts(head(&request), ());
-            match check(self.handshake(self.new_sid(), &mut copy, address)).await {
-                Ok(extensions) => request.extensions_mut().extend(extensions),
-                Err(HandshakeRefusal::Forbidden(forbidden)) => return Err(forbidden.into()),
-                Err(HandshakeRefusal::Unavailable(why)) => return Ok(unavailable(why.to_owned())),
-            }
-            // The check may have waited for seconds.
-            if let Err(refusal) = self.acceptor.ready() {
-                return Ok(refuse_for_now(refusal));
-            }
-        }
-        let mut headers = HeaderMap::new();
-        if self.acceptor.checks_handshakes() {
-            match self.acceptor.admit(head(&request)).await {
-                Ok(admitted) => {
-                    request.extensions_mut().extend(admitted.extensions);
-                    headers = admitted.headers;
-                }
-                Err(Denied::Forbidden(forbidden, headers)) => {
-                    return Err(RefusedRequest::from(forbidden).with_headers(headers));
-                }
-                Err(Denied::ForNow(refusal)) => return Ok(refuse_for_now(refusal)),
-            }
-        }
-        let mut response = match transport {
-            TransportKind::Polling => self.open_polling(request, encoding, address),
-            TransportKind::WebSocket => self.open_websocket(request, encoding, address)?,
-        };
-        add_headers(&mut response, headers);
-        Ok(response)
-    }
-
-    /// Opens a polling connection. The response is the open packet.
-    fn open_polling(
-        &self,
-        mut request: Request<RequestBody>,
-        encoding: Encoding,
-        address: SocketAddr,
-    ) -> Response<Full<Bytes>> {
-        let sid = self.new_sid();
-        let handshake = Arc::new(self.handshake(sid, &mut request, address));
-        let Some((handler, outbox)) = self.create_handler(handshake, encoding) else {
-            return empty(StatusCode::INTERNAL_SERVER_ERROR);
-        };
-        let (commands, receiver) = mpsc::channel(polling::MAX_QUEUED_COMMANDS);
-        let registration = self.register(sid, &outbox, Some(commands));
-        let transport =
-            connection::ActiveTransport::Polling(Box::new(Polling::new(receiver, encoding)));
-        self.spawn_task(transport, handler, outbox, registration, Bytes::new());
-        let open = open_packet(sid, TransportKind::Polling, &self.config);
-        metrics::PACKETS_SENT.add(1);
-        let mut response = polling::packets_response(polling::open_body(open, encoding));
-        if let Some(cookie) = &self.config.cookie {
-            response.headers_mut().insert(header::SET_COOKIE, set_cookie(cookie, sid));
-        }
-        response
-    }
-
-    /// Opens a connection that uses a WebSocket.
-    fn open_websocket(
-        self: &Arc<Self>,
-        mut request: Request<RequestBody>,
-        encoding: Encoding,
-        address: SocketAddr,
-    ) -> Result<Response<Full<Bytes>>, RequestError> {
-        let (response, deflate) = self.accept_websocket(&request)?;
-        let sid = self.new_sid();
-        let handshake = Arc::new(self.handshake(sid, &mut request, address));
-        let transport = Arc::clone(self);
-        self.tasks.spawn(async move {
-            let upgraded = transport.upgraded(sid, request, encoding, deflate).await;
-            let Some((websocket, read_ahead)) = upgraded else { return };
-            tokio::time::sleep(OPEN_DELAY).await;
-            transport.start_websocket(sid, handshake, websocket, read_ahead);
-        });
-        Ok(response)
-    }
-
-    fn start_websocket(
-        &self,
-        sid: Sid,
-        handshake: Arc<Handshake>,
-        mut websocket: WebSocket,
-        read_ahead: Bytes,
-    ) {
-        let Some((handler, outbox)) = self.create_handler(handshake, websocket.encoding()) else {
-            return websocket.abort();
-        };
-        let open = open_packet(sid, TransportKind::WebSocket, &self.config);
-        websocket.writer.pending.push_back(Encoded::engine_text(&open));
-        let registration = self.register(sid, &outbox, None);
-        let transport = connection::ActiveTransport::WebSocket(websocket);
-        self.spawn_task(transport, handler, outbox, registration, read_ahead);
-    }
-
-    fn new_sid(&self) -> Sid {
-        let mut bytes = [0; Sid::RANDOM_BYTES];
-        random::fill(&mut bytes);
-        Sid::new(self.node, bytes)
-    }
-
-    /// Creates the handler and the outbox of a connection. Returns `None` if that panicked, which
-    /// ends only this connection.
-    fn create_handler(
-        &self,
-        handshake: Arc<Handshake>,
-        encoding: Encoding,
-    ) -> Option<(Box<dyn ConnectionHandler>, Arc<Outbox>)> {
-        let outbox = Arc::new(Outbox::for_revision(encoding.revision(), self.limits));
-        let create = || {
-            let handler = self.acceptor.accept(Arc::clone(&handshake), Arc::clone(&outbox));
-            self.engine.hooks().call_connection_hooks(&handshake);
-            handler
-        };
-        match catch_unwind(AssertUnwindSafe(create)) {
-            Ok(handler) => Some((handler, outbox)),
-            Err(_panic) => {
-                error!(sid = %handshake.sid, "application panicked while accepting a connection");
-                None
-            }
-        }
-    }
-
-    fn register(
-        &self,
-        sid: Sid,
-        outbox: &Arc<Outbox>,
-        commands: Option<mpsc::Sender<PollingCommand>>,
-    ) -> RegistryGuard {
-        let handle = ConnectionHandle { outbox: Arc::clone(outbox), commands };
-        let registration = self.connections.register(sid, handle);
-        // The other connections may have been asked to end before this one was registered.
-        if self.connections.phases.is_draining() {
-            outbox.end_when_answered();
-        }
-        registration
-    }
-
-    /// Starts the task that owns the connection. This is a new task, so that no memory of the
-    /// request remains in use.
-    fn spawn_task(
-        &self,
-        transport: connection::ActiveTransport,
-        handler: Box<dyn ConnectionHandler>,
-        outbox: Arc<Outbox>,
-        registration: RegistryGuard,
-        read_ahead: Bytes,
-    ) {
-        let config = Arc::clone(&self.config);
-        let tasks = self.tasks.clone();
-        let task = ConnectionTask::new(transport, handler, outbox, registration, config, tasks);
-        self.tasks.spawn(Box::new(task).run(read_ahead));
-    }
-
-    /// Counts a new connection. If it would exceed a limit, returns that limit. A connection that
-    /// the node's limit refuses still counts for its address.
-    fn check_connection_rate<B>(
-        &self,
-        request: &Request<B>,
-        peer: SocketAddr,
-    ) -> Result<(), ExceededRate> {
-        let Some(rates) = &self.connection_rates else { return Ok(()) };
-        let address = self.client_address(request.headers(), peer);
-        let mut rates = rates.locked();
-        rates.admit(address.ip(), Instant::now())
-    }
-
-    /// The address of the client behind the trusted proxies.
-    fn client_address(&self, headers: &HeaderMap, peer: SocketAddr) -> SocketAddr {
-        let trust = &self.config.trust_proxy;
-        let forwarded_for = texts(headers, "x-forwarded-for");
-        let forwarded_for = forwarded_for.iter().map(|value| &**value);
-        if worker_proxy::is_proven(headers, self.proxy_secret.as_ref()) {
-            trust.client_of_proxy(peer, forwarded_for)
-        } else {
-            trust.client(peer, forwarded_for)
-        }
-    }
-
-    fn handshake<B>(&self, sid: Sid, request: &mut Request<B>, peer: SocketAddr) -> Handshake {
-        // The upgrade belongs to the stream and stays in the request. The handshake lives longer
-        // than the request.
-        let on_upgrade = request.extensions_mut().remove::<OnUpgrade>();
-        let mut extensions = std::mem::take(request.extensions_mut());
-        if let Some(on_upgrade) = on_upgrade {
-            request.extensions_mut().insert(on_upgrade);
-        }
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let headers = request.headers().iter();
-        let mut headers = headers
-            .map(|(name, value)| (name.as_str().into(), header_text(value.as_bytes()).into()))
-            .collect();
-        let is_from_worker = worker_proxy::is_proven(request.headers(), self.proxy_secret.as_ref());
-        worker_proxy::restore_headers(&mut headers, is_from_worker);
-        let forwarded_proto = texts(request.headers(), "x-forwarded-proto");
-        let is_stream_secure = extensions.remove::<Secure>().is_some();
-        let has_workers_scheme = is_from_worker && worker_proxy::has_own_scheme(request.headers());
-        let trust =
-            if has_workers_scheme { &TrustProxy::Everybody } else { &self.config.trust_proxy };
-        let scheme = forwarded_proto.last().map(|value| &**value);
-        Handshake {
-            sid: sid.as_str().into(),
-            address: self.client_address(request.headers(), peer),
-            secure: trust.is_secure(peer.ip(), scheme, is_stream_secure),
-            issued_ms: since_epoch.as_millis() as u64,
-            url: request.uri().to_string().into(),
-            headers: headers.into(),
-            extensions,
-        }
-    }
-}
-
 /// Passes a poll, a POST or an upgrade to the task of an existing connection.
 impl Transport {
     /// Serves a request of an existing connection.
     async fn continue_connection(
         self: Arc<Self>,
         request: Request<RequestBody>,
-        is_upgrade: bool,
-        sid: Sid,
-        transport: TransportKind,
-        encoding: Encoding,
+        config: &EngineConfig,
     ) -> Result<Response<Full<Bytes>>, RequestError> {
-        let ConnectionHandle { commands, outbox } =
+        let is_upgrade = websocket::is_upgrade(request.headers());
+        let engineio::Request::Continue { sid, transport, encoding } = parse(&request, config)?
+        else {
+            unreachable!("a request with a sid continues a connection");
+        };
+        let ConnectionHandle { commands, outbox, .. } =
             self.connections.get(sid).ok_or(RequestError::UnknownSid)?;
         let is_websocket = transport == TransportKind::WebSocket;
         let is_same_revision = encoding.revision() == outbox.revision();
@@ -477,7 +286,7 @@ impl Transport {
             return Err(RequestError::BadRequest);
         }
         if is_upgrade {
-            return self.upgrade(sid, request, encoding, commands).await;
+            return self.upgrade(sid, request, encoding, commands, config).await;
         }
         let response = match (commands, request.method()) {
             (None, _) => None,
@@ -485,7 +294,7 @@ impl Transport {
             (Some(commands), &Method::POST) => {
                 let (head, body) = request.into_parts();
                 let revision = outbox.revision();
-                polling::serve_post(&commands, &head.headers, body, revision, &self.config).await
+                polling::serve_post(&commands, &head.headers, body, revision, config).await
             }
             // The official server responds to other methods with this status.
             (Some(_), _) => Some(empty(StatusCode::INTERNAL_SERVER_ERROR)),
@@ -512,15 +321,17 @@ impl Transport {
         request: Request<RequestBody>,
         encoding: Encoding,
         commands: Option<mpsc::Sender<PollingCommand>>,
+        config: &EngineConfig,
     ) -> Result<Response<Full<Bytes>>, RequestError> {
-        let (response, deflate) = self.accept_websocket(&request)?;
+        let (response, deflate) = Self::accept_websocket(&request, config)?;
+        let max_bytes = config.max_payload_bytes;
         let probe_sender = match commands {
             Some(commands) => polling::announce(&commands).await,
             None => None,
         };
         let transport = Arc::clone(&self);
         self.tasks.spawn(async move {
-            let upgraded = transport.upgraded(sid, request, encoding, deflate).await;
+            let upgraded = Self::upgraded(sid, request, encoding, deflate, max_bytes).await;
             let Some((websocket, read_ahead)) = upgraded else { return };
             let opened = (Box::new(websocket), read_ahead);
             let unwanted = match probe_sender {
@@ -538,45 +349,17 @@ impl Transport {
     }
 }
 
-/// Answers a handshake that exceeds a limit. If it is the limit of this node, a load balancer can
-/// try another one.
-#[allow(clippy::result_large_err, reason = "the error becomes the response at once")]
-fn refuse_rate_limited(exceeded: ExceededRate) -> Result<Response<Full<Bytes>>, RefusedRequest> {
-    match exceeded {
-        ExceededRate::Node => {
-            metrics::RATE_LIMITED.connections.add(1);
-            Ok(unavailable("too many new connections (limits.connection_rate)".to_owned()))
-        }
-        ExceededRate::Address => {
-            metrics::RATE_LIMITED.addresses.add(1);
-            let message = "too many new connections from this address (limits.address_rate)";
-            Err(Forbidden::from(message).into())
-        }
-    }
+/// Checks the query and the method of a request.
+pub(super) fn parse<B>(
+    request: &Request<B>,
+    config: &EngineConfig,
+) -> Result<engineio::Request, RequestError> {
+    let query = request.uri().query().unwrap_or_default();
+    let is_upgrade = websocket::is_upgrade(request.headers());
+    engineio::Request::parse(query, request.method() == Method::GET, is_upgrade, config)
 }
 
-/// Answers 503, so that a load balancer tries another node.
-fn refuse_for_now(refusal: Refusal) -> Response<Full<Bytes>> {
-    let counters = &metrics::HANDSHAKES_REFUSED;
-    match refusal {
-        Refusal::Draining => counters.draining.add(1),
-        Refusal::NoQuorum => counters.no_quorum.add(1),
-    }
-    unavailable(refusal.to_string())
-}
-
-/// A response with status 503.
-fn unavailable(reason: String) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::from(reason));
-    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=UTF-8"));
-    headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
-    response
-}
-
-/// All values of a header, in order. A proxy may add its own value to one from the client, which
-/// can have any bytes.
-fn texts<'a>(headers: &'a HeaderMap, name: &str) -> Vec<Cow<'a, str>> {
-    headers.get_all(name).iter().map(|value| header_text(value.as_bytes())).collect()
+fn has_sid<B>(request: &Request<B>) -> bool {
+    let query = request.uri().query().unwrap_or_default();
+    engineio::query_parameter(query, "sid").is_some_and(|sid| !sid.is_empty())
 }

@@ -288,7 +288,9 @@ impl Transport {
     /// The node that relays requests of this connection is stopping. An open poll is answered, so
     /// that the next one comes through another node. A WebSocket must be closed.
     fn handle_relay_stopping(&self, sid: Sid, tunnel: StopNotifier) {
-        let Some(ConnectionHandle { outbox, commands }) = self.connections.get(sid) else { return };
+        let Some(ConnectionHandle { outbox, commands, .. }) = self.connections.get(sid) else {
+            return;
+        };
         if let Some(commands) = commands {
             // If the command queue is full, the connection answers its polls anyway.
             let _ = commands.try_send(PollingCommand::EndPoll);

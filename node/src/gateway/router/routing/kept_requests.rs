@@ -1,6 +1,6 @@
 //! Counts the connections that a worker expects, because it keeps the requests of their handshakes.
 //!
-//! A check such as `allowRequest` can put values on the request. Only that worker has them, so the
+//! The application's HTTP middleware puts values on the request. Only that worker has them, so the
 //! choice of the checking worker is also the choice of the serving worker.
 
 use std::collections::VecDeque;

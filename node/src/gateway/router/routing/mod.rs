@@ -178,9 +178,14 @@ impl Item {
         }
     }
 
-    /// Whether the worker runs middleware or `connection` handlers for it.
+    /// Whether the worker runs its HTTP stack, middleware or `connection` handlers for it.
     pub(crate) fn is_connect(&self) -> bool {
-        matches!(self, Self::Connect(..) | Self::Connected(_))
+        matches!(
+            self,
+            Self::Connect(..)
+                | Self::Connected(_)
+                | Self::Question { question: WorkerQuestion::Handshake(_), .. }
+        )
     }
 
     /// The size that counts towards the limits of the queues.

@@ -1,43 +1,69 @@
 //! Lists the connections without a worker, and decides in which order they get one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::worker_queue::WorkerId;
 use crate::gateway::protocol::ConnectionNumber;
 
-/// Each connection with the hash of its placement key. One without a key can go to any worker.
 #[derive(Default)]
-pub(crate) struct WaitingConnections(BTreeSet<(Option<u64>, ConnectionNumber)>);
+pub(crate) struct WaitingConnections {
+    /// Each connection with the hash of its placement key. One without a key can go to any worker.
+    by_key: BTreeSet<(Option<u64>, ConnectionNumber)>,
+    /// The connections that wait for room at the worker that keeps their requests. They are apart, so
+    /// that one busy worker does not delay the clients of the others. No set is empty.
+    by_keeper: BTreeMap<WorkerId, BTreeSet<ConnectionNumber>>,
+}
 
 impl WaitingConnections {
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.by_key.len() + self.by_keeper.values().map(BTreeSet::len).sum::<usize>()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Option<u64>, ConnectionNumber)> {
-        self.0.iter().copied()
+        let kept = self.by_keeper.values().flatten().map(|number| (None, *number));
+        self.by_key.iter().copied().chain(kept)
     }
 
     pub(crate) fn insert(&mut self, key: Option<u64>, number: ConnectionNumber) {
-        self.0.insert((key, number));
+        self.by_key.insert((key, number));
     }
 
     pub(crate) fn remove(&mut self, key: Option<u64>, number: ConnectionNumber) {
-        self.0.remove(&(key, number));
+        if !self.by_key.remove(&(key, number)) {
+            self.by_keeper.retain(|_, numbers| !(numbers.remove(&number) && numbers.is_empty()));
+        }
+    }
+
+    /// Lets a connection without a key wait for the worker that keeps its request.
+    pub(super) fn move_to_keeper(&mut self, keeper: WorkerId, number: ConnectionNumber) {
+        self.by_key.remove(&(None, number));
+        self.by_keeper.entry(keeper).or_default().insert(number);
+    }
+
+    pub(super) fn keepers(&self) -> Vec<WorkerId> {
+        self.by_keeper.keys().copied().collect()
+    }
+
+    /// Removes the oldest connection that waits for this worker.
+    pub(super) fn pop_for_keeper(&mut self, keeper: WorkerId) -> Option<ConnectionNumber> {
+        let number = *self.by_keeper.get(&keeper)?.first()?;
+        self.remove(None, number);
+        Some(number)
     }
 
     /// The oldest connection with this key.
     pub(crate) fn oldest(&self, key: Option<u64>) -> Option<ConnectionNumber> {
-        let (found, number) = self.0.range((key, ConnectionNumber(0))..).next()?;
+        let (found, number) = self.by_key.range((key, ConnectionNumber(0))..).next()?;
         (*found == key).then_some(*number)
     }
 
     pub(crate) fn has_keys(&self) -> bool {
-        self.0.last().is_some_and(|(key, _)| key.is_some())
+        self.by_key.last().is_some_and(|(key, _)| key.is_some())
     }
 
     /// The keys whose workers are needed, each once.
     pub(crate) fn keys(&self) -> Vec<u64> {
-        let with_keys = self.0.range((Some(0), ConnectionNumber(0))..);
+        let with_keys = self.by_key.range((Some(0), ConnectionNumber(0))..);
         let mut keys: Vec<_> = with_keys.filter_map(|(key, _)| *key).collect();
         keys.dedup();
         keys

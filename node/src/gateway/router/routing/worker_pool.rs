@@ -213,9 +213,9 @@ impl WorkerPool {
         worker.queue.takes_clients(&self.config) && !worker.queue.is_leaving
     }
 
-    /// Whether a worker gets the connection whose request it keeps. Refusals and a crowded or full
-    /// queue are no obstacle: they counted when the worker was chosen for the check. Another worker
-    /// would close the connection, and its client would add a handshake to the load.
+    /// Whether a worker gets the connection whose request it keeps. Refusals and a full queue are
+    /// no obstacle: they counted when the worker was chosen for the check. Another worker would have to
+    /// run the application's checks again.
     pub(super) fn takes_checked_client(&self, id: WorkerId) -> bool {
         self.get(id).is_some_and(|it| {
             it.queue.stays() && !(it.sockets().is_hung() && self.has_healthy_worker())
@@ -227,7 +227,10 @@ impl WorkerPool {
     fn choose_for_check(&self, now: Instant) -> Option<WorkerId> {
         let is_strict = self.iter().any(|it| it.pending.is_used()) && self.has_healthy_worker();
         let all = self.candidates(AdmissionKind::Handshake);
-        let fit = all.filter(|it| !is_strict || !self.workers[&it.id].is_doubtful());
+        let fit = all
+            .filter(|it| !is_strict || !self.workers[&it.id].is_doubtful())
+            // All requests would wait for room at this worker.
+            .filter(|it| !(it.queue.is_crowded() && it.admissions.is_hung()));
         self.chooser.choose(fit, AdmissionKind::Handshake, now)
     }
 
@@ -273,6 +276,10 @@ impl WorkerPool {
     /// Whether this worker gets no further connection before its first verdict.
     pub(super) fn is_half_open(&self, id: WorkerId) -> bool {
         self.chooser.is_half_open(id, self.candidates(AdmissionKind::Socket))
+    }
+
+    pub(super) fn is_crowded(&self, id: WorkerId) -> bool {
+        self.get(id).is_some_and(|it| it.queue.is_crowded())
     }
 
     pub(super) fn takes_next_client(&self, id: WorkerId) -> bool {

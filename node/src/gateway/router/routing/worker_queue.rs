@@ -11,8 +11,8 @@ use crate::gateway::protocol::{ConnectionNumber, FIRST_SLOT, RouterSlot, SocketN
 /// multiple of the limits.
 const QUESTION_FACTOR: usize = 4;
 
-/// A worker with this many unhandled connects gets no further connection. So the events of its
-/// clients do not wait behind thousands of new ones. Middleware that waits counts as handled.
+/// A worker with this many unhandled handshakes and connects gets no more of them. So the events of
+/// its clients do not wait behind thousands of new ones. Middleware that waits counts as handled.
 const MAX_CONNECTS: usize = 256;
 
 /// Names a worker within one router.

@@ -40,6 +40,11 @@ impl Visitor {
         Self { may_be_proxy, address, browser, handshake, login: handshake }
     }
 
+    /// Equal for the attempts of one client, as long as its credentials stay the same.
+    pub(crate) fn handshake_hash(self) -> u64 {
+        self.handshake
+    }
+
     /// Ignores the fields of a recovery, which differ at each attempt.
     pub(crate) fn with_auth(self, auth: Option<&str>) -> Self {
         let fields = auth.and_then(|it| serde_json::from_str::<BTreeMap<&str, &RawValue>>(it).ok());

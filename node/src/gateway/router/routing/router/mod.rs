@@ -132,15 +132,40 @@ impl Router {
     /// Gives the waiting connections without a placement key to workers, the oldest first.
     fn assign_waiting(&mut self, facts: &dyn Facts) {
         self.actions.push(Action::WakeHandshakes);
-        while let Some(number) = self.waiting.oldest(None)
-            && let now = facts.now()
-            && let Some(id) = self.preferred_worker(number).or_else(|| {
-                self.worker_for(number, now, facts).filter(|id| self.workers.takes_next_client(*id))
-            })
-        {
+        for keeper in self.waiting.keepers() {
+            self.assign_to_keeper(keeper, facts);
+        }
+        while let Some(number) = self.waiting.oldest(None) {
+            let now = facts.now();
+            let id = match self.preferred_worker(number) {
+                Some(keeper) if self.workers.is_crowded(keeper) => {
+                    self.waiting.move_to_keeper(keeper, number);
+                    continue;
+                }
+                Some(keeper) => keeper,
+                None => match self.worker_for(number, now, facts) {
+                    Some(id) if self.workers.takes_next_client(id) => id,
+                    _ => break,
+                },
+            };
             self.workers.check_excess(now);
             self.waiting.remove(None, number);
             self.assign(number, id, None, facts);
+        }
+    }
+
+    /// Gives a worker the connections whose requests it keeps, as far as it has room. If it stops or
+    /// hangs, they can go to any worker.
+    fn assign_to_keeper(&mut self, keeper: WorkerId, facts: &dyn Facts) {
+        let takes_them = self.workers.takes_checked_client(keeper);
+        while !(takes_them && self.workers.is_crowded(keeper))
+            && let Some(number) = self.waiting.pop_for_keeper(keeper)
+        {
+            if takes_them {
+                self.assign(number, keeper, None, facts);
+            } else {
+                self.waiting.insert(None, number);
+            }
         }
     }
 

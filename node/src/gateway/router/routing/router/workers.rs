@@ -86,14 +86,17 @@ impl Router {
         answer: Option<oneshot::Sender<ByteString>>,
     ) -> bool {
         let number = answer.is_some().then(|| self.next_number());
-        let worker = self.workers.get_mut(id).filter(|it| it.queue.takes_questions(&self.config));
+        let is_request = matches!(question, WorkerQuestion::Handshake(_));
+        let worker = self.workers.get_mut(id).filter(|it| {
+            it.queue.takes_questions(&self.config) && !(is_request && it.queue.is_crowded())
+        });
         let Some(worker) = worker else { return false };
         // Before the map grows, drop the questions that have timed out.
         if worker.questions.len() == worker.questions.capacity() {
             worker.questions.retain(|_, sender| !sender.is_closed());
         }
         worker.questions.extend(number.zip(answer));
-        if let (Some(number), WorkerQuestion::Handshake(_)) = (number, &question) {
+        if let Some(number) = number.filter(|_| is_request) {
             worker.admissions[AdmissionKind::Handshake as usize].begin(number);
             self.workers.note_choice(id, AdmissionKind::Handshake);
         }
@@ -184,12 +187,15 @@ impl Router {
             WorkerReply::Accept | WorkerReply::Admit => sockets.handle_verdict(of, true),
             WorkerReply::Refuse(_) => sockets.handle_verdict(of, false),
             WorkerReply::Answer(text) => {
-                let verdict = Verdict::parse(text);
-                let is_kept = verdict == Some(Verdict::KeepsRequest);
-                if is_kept {
-                    worker.pending.add();
+                match Verdict::parse(text) {
+                    Some(Verdict::KeepsRequest) => {
+                        worker.pending.add();
+                        handshakes.handle_verdict(of, true);
+                    }
+                    // The answer to a preflight neither admits a client nor refuses one.
+                    Some(Verdict::Responded(200..300)) => handshakes.forget(of),
+                    verdict => handshakes.handle_verdict(of, verdict == Some(Verdict::Accepted)),
                 }
-                handshakes.handle_verdict(of, is_kept || verdict == Some(Verdict::Accepted))
             }
             WorkerReply::Close { planned_in: None } => {
                 for (socket, routed) in self.table.sockets_in([&ConnectionNumber(of)]) {
