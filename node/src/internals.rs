@@ -21,7 +21,8 @@ pub mod engineio {
 
 pub mod gateway {
     pub use crate::gateway::simulated::{
-        GatewayBug, SimulatedGateway, lag_warnings, set_step_size, stop_pacing_ends,
+        GatewayBug, SimulatedGateway, ask_about_handshake, lag_warnings, set_step_size,
+        stop_pacing_ends,
     };
 }
 

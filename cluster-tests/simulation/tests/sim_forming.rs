@@ -157,8 +157,7 @@ fn documented_kinds(heading: &str) -> Vec<&'static str> {
 }
 
 /// Frames of the node that need a transport, tokens, a broken rule, or thousands of sockets or rooms.
-const NOT_SIMULATED: [&str; 6] =
-    ["request", "upgraded", "presence", "error", "rooms", "sockets_part"];
+const NOT_SIMULATED: [&str; 5] = ["upgraded", "presence", "error", "rooms", "sockets_part"];
 
 #[test]
 fn workers_keep_their_promises_with_every_kind_of_frame() {

@@ -86,16 +86,16 @@ for (const [how, leave] of [
   });
 }
 
-test("a handshake that needs no worker passes during a failover, and the next active worker checks it", async (t) => {
-  const { node, active, standby } = await duringFailover(t, PASSES_HANDSHAKES);
+test("beside other namespaces, a handshake passes during a failover, and its client repeats it for a worker", async (t) => {
+  const { node, active, standby } = await duringFailover(t, { ...PASSES_HANDSHAKES, "gateway.no_worker_timeout": "1s" });
   const client = await rawClient(t, node.url);
-  assert.ok(client.sid);
   client.send("connect", "/", {});
+  await node.until("the close", () => client.isClosed);
   active.send(["release"]);
+  const returning = rawClient(t, node.url);
   const [, question, { id }] = await standby.take("request");
-  assert.deepEqual([id, standby.sockets.size], [client.sid, 0]);
   standby.send(["verdict", question, null]);
-  await client.first("connect", "/");
+  assert.deepEqual([(await returning).sid, standby.sockets.size], [id, 0]);
 });
 
 test("a handshake passes during a failover if no worker checks handshakes", async (t) => {

@@ -134,6 +134,7 @@ impl<'a> Application<'a> {
                 let refusal = (frame[2] == MISSING).then_some("missing");
                 self.unsent.push(json!(["verdict", subject, refusal]));
             }
+            "request" => self.unsent.push(json!(["verdict", subject, {"keeps_request": true}])),
             "connect" => self.handle_connect(subject, frame),
             "connected" => match self.sockets.get_mut(&subject) {
                 Some(it) if it.phase == SocketPhase::Accepted => it.open(self.setup, self.worker),

@@ -9,7 +9,7 @@ use flotilla::server::Io;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::{Value, json};
-use tokio::time::{Instant, interval, sleep};
+use tokio::time::{Instant, interval, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::visitor::SIDE;
@@ -187,7 +187,9 @@ async fn log_guests_in(setup: &Setup, io: &Io) {
     let mut admitted = 0;
     for _ in 0..GUESTS {
         let deadline = Instant::now() + GUEST_PATIENCE;
-        if let Ok(Some(mut connection)) = timeout_at(deadline, Connection::open_with_worker(io)).await {
+        if let Ok(Some(mut connection)) =
+            timeout_at(deadline, Connection::open_with_worker(io)).await
+        {
             connection.send("0");
             let received = connection.next(deadline).await;
             admitted += usize::from(matches!(received, Some(Received::Connect(_))));

@@ -47,8 +47,9 @@ enum LinkPhase {
 
 /// Dials one machine after the other, whenever a link ends.
 pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) -> turmoil::Result {
-    let mut hello =
-        json!({"version": 1, "name": WORKERS[worker], "reconnects": !setup.is_seamless});
+    let mut hello = json!({
+        "version": 1, "name": WORKERS[worker], "allow_request": true, "reconnects": !setup.is_seamless,
+    });
     let preferred = setup.workers_return.then_some(machine);
     let mut lost_link = Value::Null;
     let mut links = 0;

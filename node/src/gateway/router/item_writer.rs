@@ -7,7 +7,6 @@ use serde_json::json;
 use super::handshake_check::kept_request;
 use super::routing::{Facts as _, Item, Router, Stage, WorkerId, WorkerQuestion};
 use super::socket_handle::{SocketHandles, outbox_size};
-use crate::gateway::placement::SINGLE_KEY;
 use crate::gateway::protocol::{
     AgentUpdate, ConnectionNumber, FrameBatch, Frames, Json, RouterSlot, SocketNumber,
     names_for_worker, push_outbox_report,
@@ -116,9 +115,6 @@ impl ItemWriter<'_> {
         });
         if let Some(request) = kept_request(socket.handshake()) {
             details["request_id"] = (*request.id).into();
-            if self.router.table.connection(of)?.placement_key() == Some(SINGLE_KEY) {
-                details["active_worker_checks"] = true.into();
-            }
         }
         let number = number.with_slot(self.slot);
         let connection = of.with_slot(self.slot);

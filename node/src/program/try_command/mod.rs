@@ -41,7 +41,7 @@ Examples:
   uv run flotilla try uvicorn main:app
 
 The nodes read flotilla/settings.toml. If that file is missing, this command writes it.
-They also apply the application's options, such as cors, unless that file sets them.
+They also take the application's path, parser and recovery, unless that file sets them.
 Ctrl-C or the application's exit stops everything. The exit code is the application's.";
 
 // A doc comment would become the command's help text.

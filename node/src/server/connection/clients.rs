@@ -14,8 +14,9 @@ use crate::adapter::Outbox;
 use crate::protocol::engineio::{EngineConfig, ServerCause};
 use crate::raft::Status;
 use crate::server::objects::server_object::Io;
-use crate::transport::{ConnectionOptions, 
-    Accept, Admitted, ConnectionHandler, Denied, Engine, Handshake, Refusal, Transport,
+use crate::transport::{
+    Accept, Admitted, ConnectionHandler, ConnectionOptions, Denied, Engine, Handshake, Refusal,
+    Transport,
 };
 
 /// The interval between two checks of a condition that has no notification.

@@ -133,27 +133,6 @@ async fn namespace_is_made_only_if_a_worker_knows_it() {
 }
 
 #[tokio::test]
-async fn worker_checks_handshakes_also_those_from_before_its_start() {
-    let node = start_beside_own_namespace(|_config| {}).await;
-    let mut early = node.open().await;
-    let mut worker =
-        RawWorker::with_hello(&node, json!({"version": 1, "allow_request": true})).await;
-    worker.take("welcome").await;
-    let mut refuse = async || {
-        let question: Value = worker.take("request").await;
-        assert_eq!(question[2]["address"], "127.0.0.1");
-        worker.send([json!(["verdict", question[1], "not you"])]).await;
-    };
-    let request = roaming::send(node.node.addresses().listen, HANDSHAKE, b"").await;
-    refuse().await;
-    let answer = roaming::receive(request).await;
-    assert!(answer.status == 403 && answer.body.contains("not you"), "{}", answer.body);
-    early.ask("/", "").await;
-    refuse().await;
-    early.expect_closed().await;
-}
-
-#[tokio::test]
 async fn refusal_reaches_the_client_before_the_close_that_follows_it() {
     let node = start(|_config| {}).await;
     let (mut worker, mut client) = (RawWorker::open(&node).await, node.open().await);

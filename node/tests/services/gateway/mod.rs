@@ -3,6 +3,7 @@
 mod admission;
 mod effects;
 mod handover;
+mod handshakes;
 mod harmful_events;
 mod link_moves;
 mod pausing;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::super::{SocketDetails, SocketStart};
+use super::super::{SocketDetails, SocketStart, WorkerQuestion};
 use super::*;
 use crate::gateway::protocol::{
     Abilities, AgentCommand, FIRST_SLOT, RecoveredSocket, UNWANTED_ACK, WorkerCommand, WorkerReply,
@@ -182,6 +182,50 @@ fn worker_that_keeps_the_request_gets_the_connection_until_it_hangs() {
         assert_eq!(test.router.table.worker_of(socket), Some(expected));
         test.router.handle_second(&test.facts);
     }
+}
+
+/// Sends handshakes to a worker until it has no room. Returns their number.
+fn crowd(test: &mut Test, worker: WorkerId) -> usize {
+    let handshake = || WorkerQuestion::Handshake("{}".into());
+    (0..).take_while(|_| test.router.send_question(worker, handshake(), None)).count()
+}
+
+#[test]
+fn handshakes_and_connects_share_the_room_of_a_worker() {
+    let (mut test, keeper, served) = Test::serving(Abilities::default());
+    let other = test.worker(2);
+    assert_eq!(crowd(&mut test, keeper), 256);
+    test.preferred_worker = Some(keeper);
+    let [waiting, leaving] = [2, 3].map(|sid| test.socket(sid, sid, SocketStart::InMiddleware));
+    test.preferred_worker = Some(other);
+    let passing = test.socket(4, 4, SocketStart::InMiddleware);
+    let workers = [waiting, passing].map(|socket| test.router.table.worker_of(socket));
+    assert_eq!(workers, [None, Some(other)]);
+    test.close(leaving);
+    assert_eq!(test.router.waiting.len(), 1);
+
+    test.event(served, "urgent");
+    let mut sent = 0;
+    while let Some(next) = test.router.next_item(keeper, &mut FrameBatch::default()) {
+        test.router.note_sent(keeper, next, &mut FrameBatch::default());
+        sent += 1;
+    }
+    assert_eq!(sent, 257);
+    test.command(keeper, WorkerCommand::Done(sent));
+    assert_eq!(test.router.table.worker_of(waiting), Some(keeper));
+    assert_eq!(crowd(&mut test, keeper), 255);
+}
+
+#[test]
+fn connection_that_waits_for_its_keeper_goes_to_another_worker_when_the_keeper_is_lost() {
+    let (mut test, keeper, _) = Test::serving(Abilities::default());
+    let other = test.worker(2);
+    crowd(&mut test, keeper);
+    test.preferred_worker = Some(keeper);
+    let socket = test.socket(2, 2, SocketStart::InMiddleware);
+    test.crash(keeper);
+    test.router.handle_second(&test.facts);
+    assert_eq!(test.router.table.worker_of(socket), Some(other));
 }
 
 #[test]
