@@ -135,7 +135,8 @@ impl Gateway {
         GatewayReport {
             workers,
             cluster_workers,
-            waiting_clients: router.waiting_clients(Instant::now()).len() as u64,
+            waiting_clients: (router.waiting_clients(Instant::now()).len()
+                + self.waiting_question_count()) as u64,
             waits,
             login_waits: login_waits.filter(|(_, wait)| *wait >= LONG_WAIT).collect(),
             has_turned_away: is_recent && cluster_workers == 0,
@@ -160,7 +161,8 @@ impl Gateway {
             remote_workers: (router.workers.unreleased().count() - own) as u64,
             worker_sockets: router.table.socket_count() as u64,
             worker_pending_frames: router.workers.pending_items(),
-            worker_waiting_connections: router.waiting.len() as u64,
+            worker_waiting_connections: (router.waiting.len() + self.waiting_question_count())
+                as u64,
             worker_paused_connections: paused.count() as u64,
             workers_overloaded: overloaded.count() as u64,
             worker_backlog_bytes: backlogs.fold(0, u64::saturating_add),

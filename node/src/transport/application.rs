@@ -67,11 +67,14 @@ pub(crate) struct ApplicationResponse {
     pub(crate) link: u64,
 }
 
-/// An extension of a handshake: the connection may enter only some of the node's namespaces.
+/// An extension of a handshake: with `engine.check_origin`, only the application allows the page's
+/// origin. So the connection may enter only the application's namespaces.
+#[derive(Clone, Copy)]
+pub(crate) struct ForeignOrigin;
+
+/// An extension of a handshake: the connection may enter only the node's other namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PartialAccess {
-    /// With `engine.check_origin`, only the application allows the page's origin.
-    OnlyApplication,
     /// The application has refused the client, for a reason that will last.
     RefusedByApplication,
     /// The application has not answered, or has failed for a reason that may pass. To enter its

@@ -48,7 +48,8 @@ use http::stream_pacer::StreamPacer;
 use shutdown::{ACK_WAIT, STEP, ShutdownPhases};
 
 pub(crate) use application::{
-    Admission, Answer, ApplicationResponse, ApplicationServer, PartialAccess, Question, RequestKind,
+    Admission, Answer, ApplicationResponse, ApplicationServer, ForeignOrigin, PartialAccess,
+    Question, RequestKind,
 };
 pub use connection_handler::{Accept, ConnectionHandler, Handshake, Refusal};
 pub(crate) use connection_handler::{Admitted, Denied};

@@ -275,8 +275,6 @@ pub(crate) enum Verdict {
     Accepted,
     /// Accepts a handshake. The worker keeps its request, and wants to serve the connection.
     KeepsRequest,
-    /// The application has responded to an HTTP request with this status.
-    Responded(u64),
     Refused(String),
 }
 
@@ -289,8 +287,7 @@ impl Verdict {
         match serde_json::from_str(json).ok()? {
             Value::Null => Some(Self::Accepted),
             Value::String(refusal) => Some(Self::Refused(refusal)),
-            other if other["keeps_request"] == true => Some(Self::KeepsRequest),
-            other => other["status"].as_u64().map(Self::Responded),
+            other => (other["keeps_request"] == true).then_some(Self::KeepsRequest),
         }
     }
 }

@@ -4,12 +4,11 @@
 //! lack the application's state. A worker gets only as many requests as it has room for connects.
 //! The others wait here in the order of their arrival, so that events do not queue behind them.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytestring::ByteString;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::routing::{MAX_LOST_WORKERS, WorkerId, WorkerQuestion};
@@ -51,30 +50,6 @@ pub(super) struct AskedWorker {
     pub(super) abilities: Abilities,
 }
 
-/// The questions that cannot be sent yet.
-#[derive(Default)]
-pub(crate) struct WaitingQuestions {
-    /// The keys without a holder. Dropping a sender wakes the questions for its key.
-    keys: Mutex<BTreeMap<u64, watch::Sender<()>>>,
-    /// One queue for each required worker, and one for the requests that any worker can answer.
-    queues: Mutex<BTreeMap<Option<WorkerId>, Weak<Queue>>>,
-}
-
-/// tokio's mutex is fair. Only the request that holds it watches for room at a worker.
-type Queue = tokio::sync::Mutex<()>;
-
-impl WaitingQuestions {
-    fn queue(&self, worker: Option<WorkerId>) -> Arc<Queue> {
-        let mut queues = self.queues.locked();
-        queues.get(&worker).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let queue = Arc::default();
-            queues.retain(|_, queue| queue.strong_count() > 0);
-            queues.insert(worker, Arc::downgrade(&queue));
-            queue
-        })
-    }
-}
-
 impl Gateway {
     /// With [`Placement::Single`], the active worker answers all questions.
     pub(super) fn active_or_any_worker(&self) -> Wanted {
@@ -109,11 +84,21 @@ impl Gateway {
     }
 
     /// Like a CONNECT, a question waits for a key's holder beyond `gateway.no_worker_timeout`.
-    async fn wait_for_holder(&self, key: u64) {
+    /// Fails if only other nodes can reach that worker, so that the client tries one of them.
+    async fn wait_for_holder(&self, key: u64) -> Result<(), NoWorker> {
         let keys = &self.signals.waiting_questions.keys;
         let mut placed = keys.locked().entry(key).or_default().subscribe();
         self.signals.placement_due.notify_one();
-        let _sender_dropped = placed.changed().await;
+        tokio::select! {
+            biased;
+            _sender_dropped = placed.changed() => Ok(()),
+            () = self.until_holder_is_unreached(key) => Err(NoWorker),
+        }
+    }
+
+    /// The number of requests and namespace checks that no worker has got yet.
+    pub(crate) fn waiting_question_count(&self) -> usize {
+        self.signals.waiting_questions.len()
     }
 
     pub(super) fn has_available_worker(&self) -> bool {
@@ -165,6 +150,7 @@ impl Gateway {
     ) -> Result<Option<(oneshot::Receiver<ByteString>, AskedWorker)>, NoWorker> {
         // The queue that this request has joined, and is now the first of.
         let mut turn = None;
+        let _counted = Arc::clone(&self.signals.waiting_questions.count);
         loop {
             let changed = self.signals.worker_available.notified();
             let (id, queue) = match self.checking_worker(wanted) {
@@ -172,7 +158,7 @@ impl Gateway {
                 CheckingWorker::Chosen(id) => (id, None),
                 CheckingWorker::KeyWithoutHolder(key) => {
                     turn = None;
-                    self.wait_for_holder(key).await;
+                    self.wait_for_holder(key).await?;
                     continue;
                 }
                 CheckingWorker::Missing => {
@@ -185,7 +171,7 @@ impl Gateway {
             let Some((agent, abilities)) = worker else { continue };
             let worker = AskedWorker { id, agent, abilities };
             let Some(question) = question(worker) else { return Ok(None) };
-            let is_request = matches!(question, WorkerQuestion::Handshake(_));
+            let is_request = question.is_http_request();
             if is_request && turn.as_ref().is_none_or(|(joined, _)| *joined != queue) {
                 drop(turn.take());
                 let waiting = self.signals.waiting_questions.queue(queue);

@@ -4,9 +4,8 @@
 //! refusal nor a missing worker may stop it. The connection then opens with a [`PartialAccess`], and
 //! cannot enter the workers' namespaces.
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytestring::ByteString;
@@ -21,14 +20,12 @@ use super::routing::{KeptRequest, WorkerQuestion};
 use crate::gateway::Gateway;
 use crate::gateway::protocol::{Abilities, parse_http_verdict};
 use crate::protocol::engineio::ServerCause;
-use crate::server::{ConnectError, Handshake, HandshakeDetails, NoWorker, Socket};
+use crate::server::{ConnectError, HandshakeDetails, NoWorker, Socket};
 use crate::transport::{
     Accept as _, Admission, Answer, ApplicationResponse, ApplicationServer, ConnectionOptions,
     PartialAccess, Question, RequestKind,
 };
 use crate::util::limits::WarningLimit;
-use crate::util::lock::Lock as _;
-use crate::util::metrics::events::Visitor;
 use crate::util::metrics::worker_metrics::CLIENTS_TURNED_AWAY;
 
 /// What a client reads in the 503 if no worker can serve it.
@@ -36,42 +33,6 @@ pub(super) const NO_BACKEND: &str = "no backend";
 
 /// How often a waiting request checks whether this node still takes clients.
 const READINESS_CHECK: Duration = Duration::from_secs(1);
-
-/// At this size, the node forgets its [`ReturningClients`]. Each then needs one more attempt.
-const MAX_RETURNING_CLIENTS: usize = 10_000;
-
-/// The clients that were disconnected so that they repeat their handshake. They want a namespace of
-/// the workers, so their next handshake waits for the application, and gets its real response.
-#[derive(Default)]
-pub(crate) struct ReturningClients(Mutex<BTreeSet<u64>>);
-
-impl ReturningClients {
-    fn insert(&self, handshake: &Handshake) {
-        let mut clients = self.0.locked();
-        if clients.len() >= MAX_RETURNING_CLIENTS {
-            clients.clear();
-        }
-        clients.insert(client_key(handshake));
-    }
-
-    fn take(&self, handshake: &Handshake) -> bool {
-        let mut clients = self.0.locked();
-        !clients.is_empty() && clients.remove(&client_key(handshake))
-    }
-}
-
-fn client_key(handshake: &Handshake) -> u64 {
-    let query = handshake.url.split_once('?').map_or("", |(_path, query)| query);
-    let header = |wanted: &str| {
-        let found = handshake.headers.iter().find(|(name, _)| **name == *wanted);
-        found.map(|(_, value)| value.as_bytes())
-    };
-    Visitor::new(handshake.address.ip(), query, header).handshake_hash()
-}
-
-pub(super) fn kept_request(handshake: &Handshake) -> Option<&KeptRequest> {
-    handshake.extensions.get()
-}
 
 /// The object in the frame `request`. Only the worker that keeps the request gets its token.
 fn request_text(question: &Question, agent: u64) -> ByteString {
@@ -174,8 +135,9 @@ impl Gateway {
             wanted.key = placement.key_of_handshake(handshake);
         }
         let asking = self.ask_worker(wanted, |worker| {
-            let text = || WorkerQuestion::Handshake(request_text(&question, worker.agent));
-            takes(worker.abilities, kind).then(text)
+            let with_text =
+                if is_handshake { WorkerQuestion::Handshake } else { WorkerQuestion::OtherRequest };
+            takes(worker.abilities, kind).then(|| with_text(request_text(&question, worker.agent)))
         });
         let patience = if may_skip_workers { self.config.no_worker_timeout } else { Duration::MAX };
         let result = tokio::select! {
@@ -219,7 +181,7 @@ impl Gateway {
     /// because only a new handshake can get the application's cookies and options.
     pub(super) async fn require_admission(&self, socket: &Socket) -> Result<(), ConnectError> {
         match socket.handshake().extensions.get::<PartialAccess>() {
-            None | Some(PartialAccess::OnlyApplication) => return Ok(()),
+            None => return Ok(()),
             Some(PartialAccess::RefusedByApplication) => {
                 return Err(ConnectError::new("Bad request"));
             }

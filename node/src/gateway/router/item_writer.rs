@@ -4,8 +4,7 @@ use std::mem::replace;
 
 use serde_json::json;
 
-use super::handshake_check::kept_request;
-use super::routing::{Facts as _, Item, Router, Stage, WorkerId, WorkerQuestion};
+use super::routing::{Facts as _, Item, KeptRequest, Router, Stage, WorkerId, WorkerQuestion};
 use super::socket_handle::{SocketHandles, outbox_size};
 use crate::gateway::protocol::{
     AgentUpdate, ConnectionNumber, FrameBatch, Frames, Json, RouterSlot, SocketNumber,
@@ -113,7 +112,7 @@ impl ItemWriter<'_> {
             "remote": worker.queue.is_remote,
             "epoch": self.router.table.connection(of)?.epoch,
         });
-        if let Some(request) = kept_request(socket.handshake()) {
+        if let Some(request) = socket.handshake().extensions.get::<KeptRequest>() {
             details["request_id"] = (*request.id).into();
         }
         let number = number.with_slot(self.slot);
@@ -174,7 +173,9 @@ fn login_of(socket: &Socket) -> String {
 
 fn write_question(frames: &mut Frames, number: u64, question: &WorkerQuestion) {
     match question {
-        WorkerQuestion::Handshake(text) => frames.push("request", format_args!("{number},{text}")),
+        WorkerQuestion::Handshake(text) | WorkerQuestion::OtherRequest(text) => {
+            frames.push("request", format_args!("{number},{text}"))
+        }
         WorkerQuestion::Namespace(text) => {
             frames.push("namespace", format_args!("{number},{text}"))
         }

@@ -16,14 +16,16 @@ mod outbox_reports;
 mod placing;
 mod presence_workers;
 mod remote_workers;
+mod returning_clients;
 mod routing;
 mod server_hooks;
 mod shell;
 mod socket_handle;
 mod unreached_workers;
+mod waiting_questions;
 
-pub(super) use handshake_check::ReturningClients;
 pub(super) use remote_workers::RemoteWorkers;
+pub(super) use returning_clients::ReturningClients;
 pub(crate) use routing::WorkerNamespaces;
 pub(super) use routing::{EndOrder, Facts, Item, Router, WorkerChoice, WorkerId, WorkerQuestion};
 pub(super) use server_hooks::add_parent;

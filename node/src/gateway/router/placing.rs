@@ -30,7 +30,7 @@ impl Gateway {
         let (mut commits, mut retries) = (FuturesUnordered::new(), every(RETRY));
         loop {
             let lacks_names = self.learn_names();
-            let (mut wanted, is_waiting) = self.place_known_keys(&uses);
+            let (mut wanted, is_waiting) = self.place_known_keys(&mut uses);
             wanted.append(&mut unlisted);
             for bucket in wanted.into_iter().filter(|bucket| uses.asked.insert(*bucket)) {
                 let receipt = raft.proposals().enqueue(Change::PlaceBucket(bucket));
@@ -113,9 +113,10 @@ impl Gateway {
     }
 
     /// Returns the buckets to ask for, and whether connections or checks still wait.
-    fn place_known_keys(&self, uses: &BucketUses) -> (Vec<u16>, bool) {
+    fn place_known_keys(&self, uses: &mut BucketUses) -> (Vec<u16>, bool) {
         let mut keys = self.poll_keys_of_questions();
         let has_waiting_checks = !keys.is_empty();
+        keys.iter().for_each(|key| uses.expect_connection(*key));
         keys.extend(self.router().waiting.keys());
         let steps: Vec<_> = self.io.cluster().raft().read_state(|state| {
             keys.iter().map(|key| uses.step_for(state, *key, self.has_many_keys())).collect()

@@ -30,7 +30,7 @@ impl Gateway {
                 Ok(())
             }
             Some(Verdict::Refused(error)) => Err(Failure::new("error", shorten(&error))),
-            Some(Verdict::KeepsRequest | Verdict::Responded(_)) | None => {
+            Some(Verdict::KeepsRequest) | None => {
                 Err(Failure::new("error", "its worker has sent an invalid verdict"))
             }
         }

@@ -6,12 +6,13 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::{Notify, oneshot, watch};
 
-use super::checking_worker::WaitingQuestions;
 use super::ended_addresses::EndedAddresses;
-use super::handshake_check::kept_request;
 use super::item_writer::ItemWriter;
-use super::routing::{Action, Facts, Router, SocketDetails, SocketStart, SocketStep, WorkerId};
+use super::routing::{
+    Action, Facts, KeptRequest, Router, SocketDetails, SocketStart, SocketStep, WorkerId,
+};
 use super::socket_handle::{SocketHandle, SocketHandles, VerdictSender};
+use super::waiting_questions::WaitingQuestions;
 use crate::adapter::{AckDiversion, Cluster};
 use crate::gateway::protocol::{
     Abilities, ChannelId, CheckEmit, ConnectionNumber, DropCause, FrameBatch, SocketNumber,
@@ -228,7 +229,10 @@ impl RouterShell {
             namespace: socket.adapter().name().clone(),
             is_recovered: socket.recovered(),
             handshake_bytes: handshake.url.len() + headers.sum::<usize>() + auth_bytes,
-            preferred_worker: kept_request(handshake).map(|request| request.worker),
+            preferred_worker: handshake
+                .extensions
+                .get::<KeptRequest>()
+                .map(|request| request.worker),
         };
         let number = SocketNumber(self.router.next_number());
         self.sockets.insert(number, SocketHandle::new(socket.clone(), middleware, copies_data));

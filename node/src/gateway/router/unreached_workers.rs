@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use crate::gateway::Gateway;
@@ -15,6 +15,7 @@ use crate::gateway::Gateway;
 use crate::gateway::planted::GatewayBug;
 use crate::gateway::protocol::ConnectionNumber;
 use crate::protocol::engineio::ServerCause;
+use crate::util::limits::WarningLimit;
 use crate::util::metrics::worker_metrics::SOCKETS_UNSERVED;
 use crate::util::ticks::every;
 
@@ -28,7 +29,7 @@ impl Gateway {
     pub(crate) async fn watch_unreached_workers(self: Arc<Self>) {
         let mut checks = every(CHECK);
         let mut waited = BTreeMap::new();
-        let limit = CHECKS_UNTIL_CLOSE + self.stall_grace().div_duration_f64(CHECK).ceil() as u32;
+        let limit = self.checks_until_close();
         loop {
             checks.tick().await;
             let unserved = self.clients_of_unreached_workers().into_iter();
@@ -48,6 +49,31 @@ impl Gateway {
                 SOCKETS_UNSERVED.add(connections as u64);
                 warn!(connections, "disconnecting clients whose worker this node cannot reach");
             }
+        }
+    }
+
+    fn checks_until_close(&self) -> u32 {
+        CHECKS_UNTIL_CLOSE + self.stall_grace().div_duration_f64(CHECK).ceil() as u32
+    }
+
+    /// The same rule for a handshake, which has no connection yet. Resolves when it must fail.
+    pub(super) async fn until_holder_is_unreached(&self, key: u64) {
+        let raft = self.io.cluster().raft();
+        let (mut unreached, mut checks) = (None, 0);
+        while checks < self.checks_until_close() {
+            sleep(CHECK).await;
+            let holder = raft.read_state(|state| state.place_of(key)).map(|place| place.agent);
+            let agent = holder.filter(|agent| {
+                !raft.lease_left().is_zero()
+                    && self.router().workers.iter().all(|worker| worker.agent != *agent)
+            });
+            checks = if agent.is_some() && agent == unreached { checks + 1 } else { 0 };
+            unreached = agent;
+        }
+        SOCKETS_UNSERVED.add(1);
+        static WARNINGS: WarningLimit = WarningLimit::new();
+        if WARNINGS.admit("") {
+            warn!("turning away clients whose worker this node cannot reach");
         }
     }
 

@@ -22,7 +22,7 @@ use crate::server::namespace::namespace_table::NamespaceGuard;
 use crate::server::objects::namespace_object::NamespaceInner;
 use crate::server::objects::socket_object::Socket;
 use crate::state::{SessionId, SocketId};
-use crate::transport::PartialAccess;
+use crate::transport::ForeignOrigin;
 use crate::util::limits::RateUsage;
 use crate::util::metrics;
 
@@ -140,7 +140,7 @@ impl ConnectionSockets {
         auth: ConnectAuth,
     ) {
         // Only the namespaces of workers have a sink.
-        if self.shared.handshake.extensions.get() == Some(&PartialAccess::OnlyApplication)
+        if self.shared.handshake.extensions.get::<ForeignOrigin>().is_some()
             && namespace.handlers().sink.is_none()
         {
             return self.refuse(namespace.name(), &ConnectError::new("Origin not allowed"));

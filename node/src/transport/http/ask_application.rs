@@ -15,7 +15,8 @@ use super::worker_proxy;
 use crate::protocol::engineio::{EngineConfig, Sid};
 use crate::transport::Transport;
 use crate::transport::application::{
-    Admission, Answer, ApplicationResponse, ApplicationServer, PartialAccess, Question, RequestKind,
+    Admission, Answer, ApplicationResponse, ApplicationServer, ForeignOrigin, PartialAccess,
+    Question, RequestKind,
 };
 use crate::transport::connection::connection_registry::ConnectionTerms;
 use crate::transport::connection_options::ConnectionOptions;
@@ -73,14 +74,18 @@ impl Inquiry<'_> {
         self.transport.cors.allows_origin(request, self.hooks.allow_origin.as_deref())
     }
 
-    /// Sends the preflight that a page of `origin` would send before `request`. A preflight has no
-    /// credentials, so the application's code cannot act on the user's behalf.
+    /// Sends the preflight that a page of `origin` would send before `request`. It has neither the
+    /// client's credentials nor its query, so the application cannot act for the user or spend a ticket.
     async fn ask_preflight(
         &self,
         mut request: Parts,
         origin: HeaderValue,
         link: Option<u64>,
     ) -> Answer {
+        let transport =
+            if websocket::is_upgrade(&request.headers) { "websocket" } else { "polling" };
+        let uri = format!("{}?EIO=4&transport={transport}", self.transport.prefix);
+        request.uri = uri.parse().expect("the settings allow only a valid path");
         request.method = Method::OPTIONS;
         let headers = &mut request.headers;
         for name in [header::COOKIE, header::AUTHORIZATION, header::CONNECTION, header::UPGRADE] {
@@ -115,17 +120,16 @@ impl Inquiry<'_> {
         let random = HeaderValue::from_bytes(random.as_bytes()).expect("the text is ASCII");
         match self.ask_preflight(request, random.clone(), Some(link)).await {
             // Another worker may run another version of the application.
-            Answer::Responded(answer) if answer.link == link => {
+            Answer::Responded(answer) if answer.link == link && !is_outage(&answer.response) => {
                 Ok(!grants(answer.response.headers(), &random))
             }
-            _ => Err("the worker has stopped during the check of the origin"),
+            _ => Err("the application has failed during the check of the origin"),
         }
     }
 
     /// The application's CORS headers for the client's script. `None` if the settings give them.
-    pub(super) async fn cors_of_script(&self, mut request: Parts) -> Option<HeaderMap> {
+    pub(super) async fn cors_of_script(&self, request: Parts) -> Option<HeaderMap> {
         let origin = origin_of(&request.headers)?.clone();
-        request.uri = format!("{}?EIO=4&transport=polling", self.transport.prefix).parse().ok()?;
         let Answer::Responded(answer) = self.ask_preflight(request.clone(), origin, None).await
         else {
             return None;
@@ -210,9 +214,10 @@ impl Inquiry<'_> {
         // Browsers do not apply CORS to WebSockets, so the application's rules do not either.
         let is_polling = !websocket::is_upgrade(request.headers());
         if is_polling && matches!(source, CorsSource::SettingsForOtherNamespaces) {
-            extensions.insert(PartialAccess::RefusedByApplication);
-        } else if is_foreign {
-            extensions.insert(PartialAccess::OnlyApplication);
+            extensions.get_or_insert(PartialAccess::RefusedByApplication);
+        }
+        if is_foreign {
+            extensions.insert(ForeignOrigin);
         }
         remove_cors_headers(headers);
         if *options != ConnectionOptions::default() {
@@ -245,18 +250,22 @@ impl Transport {
 
 /// The reason of a refusal, for `flotilla watch`. `None` if the response is not an error.
 pub(super) fn denial(answer: &ApplicationResponse) -> Option<String> {
-    let status = answer.response.status();
-    let body: serde_json::Value =
-        serde_json::from_slice(answer.response.body()).unwrap_or_default();
-    let reason = body["message"].as_str().map_or_else(|| status.to_string(), str::to_owned);
-    (status.as_u16() >= 400).then_some(reason)
+    let (status, body) = (answer.response.status(), answer.response.body());
+    let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+    // For a WebSocket, Engine.IO sends the message of `allowRequest` as plain text.
+    let text = str::from_utf8(body).ok().filter(|_| answer.is_for_all_namespaces);
+    let message = json["message"].as_str().or(text).filter(|message| !message.is_empty());
+    (status.as_u16() >= 400).then(|| message.map_or_else(|| status.to_string(), str::to_owned))
 }
 
 /// Whether the same request may be admitted later. Engine.IO responds with 400 if middleware fails,
 /// for example because its session store is down.
 fn may_pass(refusal: &Response<Bytes>) -> bool {
-    let status = refusal.status();
+    refusal.status() == StatusCode::BAD_REQUEST || is_outage(refusal)
+}
+
+fn is_outage(response: &Response<Bytes>) -> bool {
+    let status = response.status();
     status.is_server_error()
-        || [StatusCode::BAD_REQUEST, StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS]
-            .contains(&status)
+        || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status)
 }

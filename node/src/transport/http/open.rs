@@ -34,7 +34,7 @@ use crate::transport::connection_handler::{ConnectionHandler, Denied, Handshake,
 use crate::transport::embedding::engine_hooks::{EngineHooks, Forbidden, head};
 use crate::transport::embedding::layer::Secure;
 use crate::transport::polling::{Polling, PollingCommand, empty};
-use crate::transport::websocket::WebSocket;
+use crate::transport::websocket::{WebSocket, is_upgrade};
 use crate::transport::{Transport, connection, polling};
 use crate::util::limits::ExceededRate;
 use crate::util::lock::Lock as _;
@@ -113,8 +113,11 @@ impl Transport {
             }
         }
         let config = self.config_of(terms);
-        let engineio::Request::Open { transport, encoding } = parse(&request, config)? else {
-            unreachable!("a request without a sid opens a connection");
+        let (transport, encoding) = match parse(&request, config) {
+            Ok(engineio::Request::Open { transport, encoding }) => (transport, encoding),
+            Ok(engineio::Request::Continue { .. }) => unreachable!("the request has no sid"),
+            Err(error) if is_upgrade(request.headers()) => return Err(error.into()),
+            Err(error) => return Err(RefusedRequest::from(error).with_headers(application_headers)),
         };
         let mut headers = HeaderMap::new();
         if self.acceptor.checks_handshakes() {

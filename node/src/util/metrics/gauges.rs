@@ -73,7 +73,7 @@ declare_gauges! {
         "flotilla_worker_sockets" { worker_sockets: u64 }
         /// Frames that workers have not handled yet.
         "flotilla_worker_pending_frames" { worker_pending_frames: u64 }
-        /// Connections without a worker, also while many connect at once.
+        /// Connections and handshakes that wait for a worker, also while many clients connect at once.
         "flotilla_worker_waiting_connections" { worker_waiting_connections: u64 }
         /// Connections that are not read, because too much waits for a worker.
         "flotilla_worker_paused_connections" { worker_paused_connections: u64 }

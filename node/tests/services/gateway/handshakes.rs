@@ -107,14 +107,14 @@ async fn options_decide_about_the_transport_and_the_revision() {
         let node = start(|config| config.engine.allow_eio3 = setting).await;
         let mut worker = answering(&node, "only").await;
         let verdict = |options| json!({"keeps_request": true, "options": options});
+        let narrow = verdict(json!({"transports": ["websocket"]}));
+        let answer = exchange(&node, &mut worker, &head("GET", "EIO=4", APP), narrow).await;
+        assert!(answer.body.contains("Transport unknown"), "{answer:?}");
         let old = verdict(json!({"allow_eio3": option}));
         assert_eq!(
             exchange(&node, &mut worker, &head("GET", "EIO=3", APP), old).await.status,
             status
         );
-        let narrow = verdict(json!({"transports": ["websocket"]}));
-        let answer = exchange(&node, &mut worker, &head("GET", "EIO=4", APP), narrow).await;
-        assert!(answer.body.contains("Transport unknown"), "{answer:?}");
     }
 }
 
@@ -180,6 +180,13 @@ async fn origin_that_only_the_setting_allows_can_poll_only_the_nodes_own_namespa
         let packets = client.poll(address(&node)).await.packets();
         assert!(packets[0].starts_with(expected), "{packets:?}");
     }
+    // A failure has no CORS headers either, but its client must try again.
+    let failure = json!({"status": 500, "options": {"cors": false}});
+    let client =
+        roamer(&exchange(&node, &mut worker, &head("GET", "EIO=4", PASTED), failure).await);
+    let poll = client.begin_poll(address(&node)).await;
+    client.say(address(&node), "40").await;
+    assert!(!receive(poll).await.body.contains("Bad request"));
 }
 
 #[tokio::test]
@@ -189,7 +196,7 @@ async fn check_of_origins_accepts_only_what_the_application_allows_explicitly() 
     node.io().of("/own").on_connect(async || {});
     let mut worker = answering(node, "only").await;
     let allowing = |origin: &Value| json!({"status": 204, "headers": [[ALLOW_ORIGIN, origin]]});
-    let handshake = format!("{}Cookie: user=ann\r\n", head("GET", "EIO=4", APP));
+    let handshake = format!("{}Cookie: user=ann\r\n", head("GET", "EIO=4&ticket=1", APP));
 
     let wildcard = exchange(node, &mut worker, &handshake, allowing(&json!("*"))).await;
     let reflected = send(address(node), &handshake, b"").await;
@@ -201,6 +208,13 @@ async fn check_of_origins_accepts_only_what_the_application_allows_explicitly() 
         );
     }
     assert_eq!([wildcard.status, receive(reflected).await.status], [403; 2]);
+
+    let unknown = send(address(node), &handshake, b"").await;
+    for verdict in [allowing(&json!(APP)), json!({"status": 429})] {
+        let probe = decide(&mut worker, |_| verdict).await;
+        assert_eq!(probe["url"], "/socket.io/?EIO=4&transport=polling");
+    }
+    assert_eq!(receive(unknown).await.status, 503);
 
     let explicit = send(address(node), &handshake, b"").await;
     for verdict in [allowing(&json!(APP)), allowing(&json!(APP)), json!({"keeps_request": true})] {

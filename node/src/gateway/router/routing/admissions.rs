@@ -1,6 +1,6 @@
 //! A circuit breaker: tells from a worker's verdicts whether it lets clients in.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A healthy worker also refuses clients, but rarely so many in a row.
@@ -14,6 +14,8 @@ const HUNG_CHECKS: u32 = 3;
 pub(crate) struct Admissions {
     /// The number of each socket or question without a verdict, with `checks` at its start.
     open: BTreeMap<u64, u32>,
+    /// The open questions whose answer admits or refuses nobody. They only show a hang.
+    probes: BTreeSet<u64>,
     checks: u32,
     /// The checks in a row with an open admission, since the last accepted one.
     idle_checks: u32,
@@ -30,11 +32,21 @@ impl Admissions {
         self.open.insert(number, self.checks);
     }
 
+    pub(super) fn begin_probe(&mut self, number: u64) {
+        self.begin(number);
+        self.probes.insert(number);
+    }
+
     pub(crate) fn handle_verdict(&mut self, number: u64, is_accepted: bool) {
         if self.open.remove(&number).is_none() {
             return;
         }
-        if is_accepted {
+        if self.probes.remove(&number) {
+            // Handshakes can hang in middleware while the worker still answers preflights.
+            if self.open.len() == self.probes.len() {
+                self.idle_checks = 0;
+            }
+        } else if is_accepted {
             self.has_accepted = true;
             self.has_failed = false;
             self.refusals = 0;
@@ -58,6 +70,7 @@ impl Admissions {
         self.checks += 1;
         let before = self.open.len();
         self.open.retain(|number, _| is_awaited(*number));
+        self.probes.retain(|number| self.open.contains_key(number));
         // Some clients give up before a hang shows.
         self.refusals = self.refusals.saturating_add((before - self.open.len()) as u32);
         self.idle_checks = if self.open.is_empty() { 0 } else { self.idle_checks + 1 };
@@ -66,6 +79,11 @@ impl Admissions {
 
     pub(super) fn is_hung(&self) -> bool {
         self.idle_checks >= HUNG_CHECKS
+    }
+
+    /// Whether the worker has hung, or closed a connecting client, since it last accepted one.
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed
     }
 
     pub(super) fn open_count(&self) -> usize {
@@ -111,6 +129,17 @@ mod tests {
         assert!(after(&[true, false, false, false]).is_failing(false));
         assert!(!after(&[false, false, false, true]).is_failing(true));
         assert_eq!([false, true].map(|others| after(&[false]).is_failing(others)), [false, true]);
+    }
+
+    #[test]
+    fn preflight_is_no_refusal_but_shows_a_hang() {
+        let mut admissions = after(&[]);
+        admissions.begin_probe(1);
+        admissions.handle_verdict(1, false);
+        assert!(!admissions.is_failing(true));
+        admissions.begin_probe(2);
+        (0..HUNG_CHECKS).for_each(|_| admissions.handle_check(|_| true));
+        assert!(admissions.has_failed());
     }
 
     #[test]

@@ -55,6 +55,9 @@ pub(crate) struct BucketUses {
     node: NodeId,
     /// The buckets with an unfinished or recent `PlaceBucket`.
     pub(crate) asked: BTreeSet<u16>,
+    /// The buckets for which handshakes have waited, since the last report and since the one before.
+    /// Their connections will follow, so a release would cost two more log entries.
+    expected: [BTreeSet<u16>; 2],
     /// The buckets whose last change was a release. The state may still list this node as a user.
     released: BTreeSet<u16>,
     /// The buckets that had connections at the last report.
@@ -85,6 +88,7 @@ impl BucketUses {
         Self {
             node,
             asked: BTreeSet::new(),
+            expected: Default::default(),
             released: BTreeSet::new(),
             connected: BTreeSet::new(),
             listed: OrdSet::new(),
@@ -108,6 +112,10 @@ impl BucketUses {
             && state.buckets_used_by(self.node).is_some_and(|used| used.contains(&bucket))
     }
 
+    pub(crate) fn expect_connection(&mut self, key: u64) {
+        self.expected[0].insert(bucket_of(key));
+    }
+
     /// A `PlaceBucket` was applied. The log has it after all earlier releases of this node.
     pub(crate) fn confirm(&mut self, bucket: u16) {
         self.released.remove(&bucket);
@@ -118,7 +126,7 @@ impl BucketUses {
     pub(crate) fn report(&mut self, state: &State, changes: BucketChanges) -> UseReport {
         self.note_connections(changes);
         self.note_uses(state);
-        let Self { asked, released, connected, listed, unsettled, .. } = self;
+        let Self { asked, expected, released, connected, listed, unsettled, .. } = self;
         released.retain(|bucket| listed.contains(bucket));
         unsettled.retain(|bucket| connected.contains(bucket) != listed.contains(bucket));
 
@@ -127,9 +135,12 @@ impl BucketUses {
         let is_unlisted = |bucket: &u16| connected.contains(bucket) && state.serves_bucket(*bucket);
         let unlisted = buckets().filter(is_unlisted).take(REPORTED_AT_ONCE).collect();
         // The confirmation of an earlier `PlaceBucket` must not arrive after a release.
-        let is_unused = |bucket: &u16| !connected.contains(bucket) && !asked.contains(bucket);
+        let is_unused = |bucket: &u16| {
+            [&*connected, asked, &expected[0], &expected[1]].iter().all(|it| !it.contains(bucket))
+        };
         let unused: Vec<u16> = buckets().filter(is_unused).take(REPORTED_AT_ONCE).collect();
         released.extend(&unused);
+        expected[1] = std::mem::take(&mut expected[0]);
         UseReport { unlisted, unused }
     }
 

@@ -150,11 +150,19 @@ pub(crate) enum Item {
 #[derive(Clone)]
 pub(crate) enum WorkerQuestion {
     Handshake(ByteString),
+    /// An HTTP request that opens no connection, such as a preflight.
+    OtherRequest(ByteString),
     Namespace(ByteString),
     ServerEvent(ByteString),
     Presence(ByteString),
     /// A complete frame that needs no answer.
     Forwarded(ByteString),
+}
+
+impl WorkerQuestion {
+    pub(crate) fn is_http_request(&self) -> bool {
+        matches!(self, Self::Handshake(_) | Self::OtherRequest(_))
+    }
 }
 
 impl Item {
@@ -180,12 +188,10 @@ impl Item {
 
     /// Whether the worker runs its HTTP stack, middleware or `connection` handlers for it.
     pub(crate) fn is_connect(&self) -> bool {
-        matches!(
-            self,
-            Self::Connect(..)
-                | Self::Connected(_)
-                | Self::Question { question: WorkerQuestion::Handshake(_), .. }
-        )
+        match self {
+            Self::Question { question, .. } => question.is_http_request(),
+            _ => matches!(self, Self::Connect(..) | Self::Connected(_)),
+        }
     }
 
     /// The size that counts towards the limits of the queues.
@@ -194,6 +200,7 @@ impl Item {
             Self::Event { payload, .. } | Self::Answer { payload, .. } => payload_bytes(payload),
             Self::Question { question, .. } => {
                 let (WorkerQuestion::Handshake(text)
+                | WorkerQuestion::OtherRequest(text)
                 | WorkerQuestion::Namespace(text)
                 | WorkerQuestion::Presence(text)
                 | WorkerQuestion::Forwarded(text)

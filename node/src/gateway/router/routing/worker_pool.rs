@@ -46,6 +46,8 @@ pub(crate) struct Worker {
     /// For each [`AdmissionKind`].
     pub(crate) admissions: [Admissions; 2],
     pub(super) pending: PendingConnections,
+    /// The connections with a placement key whose requests it keeps, while they wait for a worker.
+    pub(super) awaited: BTreeSet<ConnectionNumber>,
     pub(crate) loss: LossReport,
     pub(crate) outbox_watches: OutboxWatches,
 }
@@ -65,6 +67,16 @@ impl Worker {
         } else {
             0
         }
+    }
+
+    /// Admitted clients come first. Otherwise new handshakes would take all room before the task
+    /// that places connections runs.
+    pub(super) fn has_room_for_request(&self) -> bool {
+        self.queue.room_for_connects() > self.awaited.len()
+    }
+
+    fn is_stuck(&self) -> bool {
+        !self.has_room_for_request() && self.admissions.iter().any(Admissions::has_failed)
     }
 
     /// Whether a client would wait in vain, or the worker's first client still awaits its verdict.
@@ -230,7 +242,7 @@ impl WorkerPool {
         let fit = all
             .filter(|it| !is_strict || !self.workers[&it.id].is_doubtful())
             // All requests would wait for room at this worker.
-            .filter(|it| !(it.queue.is_crowded() && it.admissions.is_hung()));
+            .filter(|it| !self.workers[&it.id].is_stuck());
         self.chooser.choose(fit, AdmissionKind::Handshake, now)
     }
 

@@ -120,7 +120,11 @@ impl WorkerQueue {
 
     /// Whether new connections must wait, although the worker takes clients.
     pub(crate) fn is_crowded(&self) -> bool {
-        self.connects >= MAX_CONNECTS
+        self.room_for_connects() == 0
+    }
+
+    pub(super) fn room_for_connects(&self) -> usize {
+        MAX_CONNECTS.saturating_sub(self.connects)
     }
 
     pub(crate) fn takes_questions(&self, config: &GatewayConfig) -> bool {

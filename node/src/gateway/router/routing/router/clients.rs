@@ -266,6 +266,9 @@ impl Router {
         self.actions.push(Action::ForgetConnection(number));
         self.bucket_counts.remove(connection.placement_key());
         self.waiting.remove(connection.placement_key(), number);
+        if let Some(keeper) = connection.preferred_worker.and_then(|id| self.workers.get_mut(id)) {
+            keeper.awaited.remove(&number);
+        }
         if let Some(worker) = connection.queue.worker().and_then(|id| self.workers.get_mut(id)) {
             worker.queue.connections.remove(&number);
         }

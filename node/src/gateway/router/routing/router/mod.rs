@@ -115,7 +115,12 @@ impl Router {
 
     /// Lists a connection without a worker. The caller must then call `assign_waiting`.
     fn let_wait(&mut self, number: ConnectionNumber) {
-        let key = self.table.connection(number).and_then(|it| it.placement_key());
+        let connection = self.table.connection(number);
+        let key = connection.and_then(|it| it.placement_key());
+        let keeper = key.and(connection).and_then(|it| it.preferred_worker);
+        if let Some(keeper) = keeper.and_then(|id| self.workers.get_mut(id)) {
+            keeper.awaited.insert(number);
+        }
         self.waiting.insert(key, number);
         self.actions.extend(key.map(|_| Action::WakePlacement));
     }
@@ -226,6 +231,7 @@ impl Router {
             let preferred = connection.preferred_worker.take();
             if let Some(worker) = preferred.and_then(|id| self.workers.get_mut(id)) {
                 worker.pending.remove();
+                worker.awaited.remove(&of);
             }
             self.forward(of);
         }

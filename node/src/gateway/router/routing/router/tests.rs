@@ -49,6 +49,8 @@ struct Test {
     facts: TestFacts,
     /// Keeps the requests of the next sockets.
     preferred_worker: Option<WorkerId>,
+    /// The placement key of the next sockets.
+    key: Option<u64>,
 }
 
 impl Test {
@@ -59,6 +61,7 @@ impl Test {
         Self {
             router,
             preferred_worker: None,
+            key: None,
             facts: TestFacts {
                 now,
                 was_dead: false,
@@ -96,7 +99,13 @@ impl Test {
             handshake_bytes: 0,
             preferred_worker: self.preferred_worker,
         };
-        self.router.add_socket(number, (sid.to_string().into(), None), details, start, &self.facts);
+        self.router.add_socket(
+            number,
+            (sid.to_string().into(), self.key),
+            details,
+            start,
+            &self.facts,
+        );
         number
     }
 
@@ -214,6 +223,16 @@ fn handshakes_and_connects_share_the_room_of_a_worker() {
     test.command(keeper, WorkerCommand::Done(sent));
     assert_eq!(test.router.table.worker_of(waiting), Some(keeper));
     assert_eq!(crowd(&mut test, keeper), 255);
+}
+
+#[test]
+fn handshakes_leave_room_for_the_connections_that_wait_for_their_placement() {
+    let (mut test, keeper, _) = Test::serving(Abilities::default());
+    (test.preferred_worker, test.key) = (Some(keeper), Some(7));
+    let [_, leaving] = [2, 3].map(|sid| test.socket(sid, sid, SocketStart::InMiddleware));
+    assert_eq!(crowd(&mut test, keeper), 254);
+    test.close(leaving);
+    assert_eq!(crowd(&mut test, keeper), 1);
 }
 
 #[test]

@@ -86,9 +86,9 @@ impl Router {
         answer: Option<oneshot::Sender<ByteString>>,
     ) -> bool {
         let number = answer.is_some().then(|| self.next_number());
-        let is_request = matches!(question, WorkerQuestion::Handshake(_));
+        let is_request = question.is_http_request();
         let worker = self.workers.get_mut(id).filter(|it| {
-            it.queue.takes_questions(&self.config) && !(is_request && it.queue.is_crowded())
+            it.queue.takes_questions(&self.config) && (!is_request || it.has_room_for_request())
         });
         let Some(worker) = worker else { return false };
         // Before the map grows, drop the questions that have timed out.
@@ -97,8 +97,17 @@ impl Router {
         }
         worker.questions.extend(number.zip(answer));
         if let Some(number) = number.filter(|_| is_request) {
-            worker.admissions[AdmissionKind::Handshake as usize].begin(number);
-            self.workers.note_choice(id, AdmissionKind::Handshake);
+            let handshakes = &mut worker.admissions[AdmissionKind::Handshake as usize];
+            let is_handshake = matches!(question, WorkerQuestion::Handshake(_));
+            if is_handshake {
+                handshakes.begin(number);
+            } else {
+                handshakes.begin_probe(number);
+            }
+            // Preflights must not use up the turns of a worker that has only refused clients.
+            if is_handshake || handshakes.has_failed() {
+                self.workers.note_choice(id, AdmissionKind::Handshake);
+            }
         }
         self.push_to(id, Item::Question { number, question });
         true
@@ -187,15 +196,12 @@ impl Router {
             WorkerReply::Accept | WorkerReply::Admit => sockets.handle_verdict(of, true),
             WorkerReply::Refuse(_) => sockets.handle_verdict(of, false),
             WorkerReply::Answer(text) => {
-                match Verdict::parse(text) {
-                    Some(Verdict::KeepsRequest) => {
-                        worker.pending.add();
-                        handshakes.handle_verdict(of, true);
-                    }
-                    // The answer to a preflight neither admits a client nor refuses one.
-                    Some(Verdict::Responded(200..300)) => handshakes.forget(of),
-                    verdict => handshakes.handle_verdict(of, verdict == Some(Verdict::Accepted)),
+                let verdict = Verdict::parse(text);
+                let is_kept = verdict == Some(Verdict::KeepsRequest);
+                if is_kept {
+                    worker.pending.add();
                 }
+                handshakes.handle_verdict(of, is_kept || verdict == Some(Verdict::Accepted))
             }
             WorkerReply::Close { planned_in: None } => {
                 for (socket, routed) in self.table.sockets_in([&ConnectionNumber(of)]) {
