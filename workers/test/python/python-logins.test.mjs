@@ -21,7 +21,8 @@ async function start(t, [app, ...args], variables) {
 async function enter(link, { headers = {}, session = {}, tag, ...options }, last = ["accept", "refuse"]) {
   const s = ++lastNumber;
   const frame = connectFrame(s, { stage: 0, ...options });
-  frame[7].headers = headers;
+  // The URL has no transport, because the headers decide whether the request is for a WebSocket.
+  Object.assign(frame[7], { url: "/", headers });
   frame[10] = session;
   if (tag) frame[11] = { session: tag };
   link.send(frame);
