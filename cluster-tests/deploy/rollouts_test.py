@@ -386,6 +386,7 @@ class Rollouts(unittest.TestCase):
 
         self.upgrade(values, f"--set=workers.image.tag={VERSION}")
         wait_for(VERSION, VERSION)
+        until("a higher feature level", lambda: status()["feature_level"] > RELEASED_LEVEL)
         assert_no_gap()
 
     def test_upgrade_with_a_removed_setting_changes_nothing(self):

@@ -84,6 +84,7 @@ async function followSteps(t, flag) {
       await runLoop(shell, ADD_APP + DEPLOY_APP, ready(count));
     }
     await untilRunning([current, current, current], current);
+    assert.ok((await status(shell)).feature_level > level);
   });
 }
 
