@@ -45,7 +45,9 @@ fn compare(all: &Value, name: CallName, body: &Value, pointer: &str, schema: &Va
             schema["required"].as_array().is_some_and(|all| all.contains(&json!(field)));
         let refuses = |value| with(field, value).contains(field.as_str());
         if schema.get("anyOf").is_none() && schema.get("minProperties").is_none() {
-            assert_eq!(refuses(Value::Null), is_required, "{at}");
+            // As a missing field, this one would widen the call.
+            let narrows_call = matches!(name, CallName::Revoke) && field == "login";
+            assert_eq!(refuses(Value::Null), is_required || narrows_call, "{at}");
         }
         if schema.get("maxProperties").is_none() {
             for (kind, value) in
