@@ -204,8 +204,11 @@ class Engine extends official.Engine {
       clients: {},
       generateId: () => id,
       emit: (/** @type {string} */ event, /** @type {any[]} */ ...args) => {
-        if (event === "connection") args[0].onClose("forced close");
-        else if (event.endsWith("headers")) this.emit(event, ...args);
+        if (event.endsWith("headers")) this.emit(event, ...args);
+        if (event !== "connection") return;
+        // Otherwise the transport would wait 30 s for a last poll, and keep the process alive.
+        args[0].transport.discard();
+        args[0].onClose("forced close");
       },
     };
     await engine.handshake(transport, Object.assign(request, { res: recorder }), () => {

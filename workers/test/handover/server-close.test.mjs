@@ -21,16 +21,17 @@ async function startWorker(cluster, count, env) {
   return Object.assign(worker, { urls: ports().map(([, port]) => `http://127.0.0.1:${port}`) });
 }
 
-async function clientOf(t, worker, url, options) {
-  for (;;) {
-    const agent = new Agent({ keepAlive: true });
-    const client = await connect(t, url, { agent, ...options });
-    if ((await ask(client, "who")) === worker.pid) return client;
-    client.io.reconnection(false);
-    // This client must not open an idle connection either, for which every server of Node.js waits.
-    agent.addRequest = () => {};
-    agent.destroy();
-  }
+/** A worker serves the handshakes of its own port. So the first request goes to `worker`, and all others to `url`. */
+async function clientOf(t, worker, url, { transports = ["polling", "websocket"], ...options } = {}) {
+  const agent = new Agent({ keepAlive: true });
+  agent.addRequest = (request, target) => {
+    delete agent.addRequest;
+    agent.addRequest(request, { ...target, port: new URL(worker.urls[1]).port });
+  };
+  const client = await connect(t, url, { agent, transports, ...options });
+  await until("the last transport", () => client.io.engine.transport.name === transports.at(-1));
+  assert.equal(await ask(client, "who"), worker.pid);
+  return client;
 }
 
 async function assertEnd(worker) {

@@ -161,6 +161,15 @@ test("a handshake that the application never answers ends with 504, and its resp
   assert.match(String(warnings), /not responded to a handshake/);
 });
 
+test("a polling handshake leaves no timer that would delay the exit of the process", async (t) => {
+  const { io } = await scriptedServer(t);
+  const countTimers = () => process.getActiveResourcesInfo().filter((type) => type === "Timeout").length;
+  const before = countTimers();
+  const details = { id: "r1", url: POLLING, headers: {}, address: "127.0.0.1", port: 0 };
+  const { isAdmitted } = await new RequestCopy(details, {}, io.engine).run();
+  assert.deepEqual([isAdmitted, countTimers()], [true, before]);
+});
+
 test("a worker tells a node of 0.2.0 only whether it admits a client, and warns of its ignored options", async (t) => {
   const warnings = printedWarnings(t);
   const allowRequest = ({ headers }, decide) => decide("no ticket", "ticket" in headers);
