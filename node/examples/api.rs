@@ -52,7 +52,7 @@ impl MyApi {
         my_api.emit("event1", "Hello World!");
         my_api.emit_filtered("event2", "Hello, guest!", json!({"username": "guest"}));
         for value in 1..=5 {
-            my_api.emit("event3", &json!({"value": value})).await?;
+            my_api.emit("event3", json!({"value": value})).await?;
         }
         Ok(())
     }

@@ -36,14 +36,14 @@ fn chat(io: &Io) {
         .on("enter", async |socket: Socket, Data(room): Data<String>, ack: Ack| {
             // If this succeeds, the client gets everything that any node sends to the room.
             let entered = socket.join(room).await;
-            ack.send(&entered.is_ok()).expect("a bool is JSON");
+            ack.send(entered.is_ok()).expect("a bool is JSON");
         })
         .on("say", async |socket: Socket, Data((room, text)): Data<(String, String)>| {
             let name = socket.session().get().get("name").cloned().unwrap_or_default();
             socket.namespace().to(room).emit("said", &(name, text));
         })
         .on("typing", async |socket: Socket, Data(room): Data<String>| {
-            socket.to(room).volatile().emit("typing", &socket.id());
+            socket.to(room).volatile().emit("typing", socket.id());
         })
         .on("whisper", async |socket: Socket, Data((name, text)): Data<(String, String)>| {
             socket.namespace().session(json!({"name": name})).emit("whispered", &text);
@@ -56,7 +56,7 @@ fn chat(io: &Io) {
                     Ok(answers) | Err(AckError::Partial { answers }) => answers.len(),
                     Err(_) => 0,
                 };
-                ack.send(&answers).expect("a number is JSON");
+                ack.send(answers).expect("a number is JSON");
             },
         )
         // `on_disconnect` would be too late: the session ends with the client's last socket.

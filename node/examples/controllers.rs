@@ -37,7 +37,7 @@ impl MessagesController {
     #[connect]
     async fn connect(&self, socket: Socket) {
         info!(socket = %socket.id(), "a client is here");
-        socket.emit("welcome", &socket.id());
+        socket.emit("welcome", socket.id());
     }
 
     /// Adds the client to channels. A channel is a room.

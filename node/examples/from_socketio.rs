@@ -28,13 +28,13 @@ pub(crate) fn votes(io: &Io) {
         })
         .on("follow", async |socket: Socket, Data(poll): Data<String>, ack: Ack| {
             let followed = socket.join(poll).await;
-            ack.send(&followed.is_ok())
+            ack.send(followed.is_ok())
         })
         .on("vote", async |io: Io, Data((poll, choice)): Data<(String, String)>| {
             io.to(poll).emit("voted", choice);
         })
         .on("count", async |io: Io, Data(poll): Data<String>, ack: Ack| {
-            ack.send(&io.to(poll).fetch_sockets().len())
+            ack.send(io.to(poll).fetch_sockets().len())
         })
         .on_disconnect(async |socket: Socket, Reason(reason): Reason| {
             socket.broadcast().emit("left", (socket.id(), reason));

@@ -32,7 +32,7 @@ fn votes(io: &Io) {
         .guard(require_name)
         .on("follow", async |socket: Socket, Data(poll): Data<String>, ack: Ack| {
             let followed = socket.join(poll).await;
-            ack.send(&followed.is_ok())
+            ack.send(followed.is_ok())
         })
         .on("vote", async |socket: Socket, Data((poll, choice)): Data<(String, String)>| {
             socket.namespace().within(poll).emit("voted", choice);

@@ -70,13 +70,13 @@ impl Poll {
 fn routes(io: &Io) -> Result<Routes, Failure> {
     let routes = Routes::new(io);
     let read = async |req: Request| {
-        req.io().respond(&tally(req.routes().namespace()));
+        req.io().respond(tally(req.routes().namespace()));
     };
     routes.route("poll", Group::new().route("read", read))?.route(
         "say",
         async |req: Request| -> Result<(), RouteError> {
             req.io().broadcast("said", &req.data::<String>()?);
-            req.io().respond(&());
+            req.io().respond(());
             Ok(())
         },
     )?;
@@ -94,7 +94,7 @@ impl DeskController {
     async fn restart(&self, io: Io) -> Result<Value, controllers::Error> {
         let voters = io.of("/");
         voters.to(OPTIONS.map(room)).sockets_leave(OPTIONS.map(room)).await?;
-        voters.emit("restarted", &()).await?;
+        voters.emit("restarted", ()).await?;
         Ok(tally(&voters))
     }
 }
@@ -104,7 +104,7 @@ fn application(io: &Io) -> Result<Routes, Failure> {
     SocketServer::new(io).controller::<DeskController>()?;
     io.of("/").on("voters", async |voter: Socket, ack: Ack| {
         let count = voter.namespace().operator().fetch_sockets().len();
-        ack.send(&(count,)).expect("a number is JSON");
+        ack.send((count,)).expect("a number is JSON");
     });
     routes(io)
 }

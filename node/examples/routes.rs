@@ -33,12 +33,12 @@ pub fn application(io: &Io) -> Result<Routes, InvalidRoute> {
 
     // "A simple example": answers an event with an event.
     app.route("ready", async |req: Request| {
-        req.io().emit("talk", &json!({"message": "io event from an io route on the server"}));
+        req.io().emit("talk", json!({"message": "io event from an io route on the server"}));
     })?;
 
     // "Broadcasting": sends an event to all other clients, or to all clients.
     app.route("visit", async |req: Request| {
-        req.io().broadcast("new visitor", &());
+        req.io().broadcast("new visitor", ());
     })?;
     app.route("announce", async |req: Request| -> Result<(), RouteError> {
         req.routes().broadcast("announce", &req.data::<Value>()?);
@@ -47,7 +47,7 @@ pub fn application(io: &Io) -> Result<Routes, InvalidRoute> {
 
     // "Acknowledgements": answers an event with its ack.
     app.route("question", async |req: Request| {
-        req.io().respond(&json!({"success": "here is your acknowledgement data"}));
+        req.io().respond(json!({"success": "here is your acknowledgement data"}));
     })?;
 
     // "Rooms": informs the clients that are already in the room.
@@ -56,8 +56,8 @@ pub fn application(io: &Io) -> Result<Routes, InvalidRoute> {
         req.io().join(&*room).await?;
         let message = format!("New client in the {room} room.");
         // Awaited, so that clients that join after this ack do not get the event.
-        req.io().room(&*room).broadcast("announce", &json!({"message": message})).await?;
-        req.io().respond(&());
+        req.io().room(&*room).broadcast("announce", json!({"message": message})).await?;
+        req.io().respond(());
         Ok(())
     })?;
 
@@ -68,7 +68,7 @@ pub fn application(io: &Io) -> Result<Routes, InvalidRoute> {
             session.insert("name".to_owned(), name.clone().into());
         });
         named.await?;
-        req.io().emit("get feelings", &());
+        req.io().emit("get feelings", ());
         Ok(())
     })?;
     app.route("send feelings", async |req: Request| -> Result<(), RouteError> {
@@ -99,7 +99,7 @@ pub fn application(io: &Io) -> Result<Routes, InvalidRoute> {
 
     // "Forwarding": runs another route with the same data and the same ack.
     app.route("hello", async |req: Request| {
-        req.io().respond(&json!({"hello": "from io route"}));
+        req.io().respond(json!({"hello": "from io route"}));
     })?;
     app.route("greet", async |req: Request| req.io().route("hello").await)?;
     Ok(app)
@@ -110,18 +110,18 @@ fn customers() -> Group {
         .route("create", async |req: Request| -> Result<(), RouteError> {
             let customer: Value = req.data()?;
             req.io().broadcast("customer created", &customer);
-            req.io().respond(&json!({"created": customer}));
+            req.io().respond(json!({"created": customer}));
             Ok(())
         })
         .route("read", async |req: Request| {
-            req.io().respond(&json!({"read": req.param("id")}));
+            req.io().respond(json!({"read": req.param("id")}));
         })
         .route("update", async |req: Request| -> Result<(), RouteError> {
-            req.io().respond(&json!({"updated": req.data::<Value>()?}));
+            req.io().respond(json!({"updated": req.data::<Value>()?}));
             Ok(())
         })
         .route("delete", async |req: Request| {
-            req.io().respond(&json!({"deleted": req.param("id")}));
+            req.io().respond(json!({"deleted": req.param("id")}));
         })
 }
 

@@ -44,7 +44,7 @@ fn sockets(io: &Io) {
         })
         .on("visit", async |session: Session, ack: Ack| {
             let visits = visit(&session).await;
-            ack.send(&visits.map_err(SessionError::as_str))
+            ack.send(visits.map_err(SessionError::as_str))
         });
 }
 

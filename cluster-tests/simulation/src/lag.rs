@@ -133,7 +133,7 @@ impl Trial {
             while bystander.next(start).await.is_some() {}
             while machine.number != SLOW && start.elapsed() < BURST_INTERVAL * BURSTS as u32 {
                 let emitted = Instant::now();
-                io.of("/").emit("tick", &()).await.expect("the cluster has a quorum");
+                io.of("/").emit("tick", ()).await.expect("the cluster has a quorum");
                 self.result().delays_ms.push(emitted.elapsed().as_millis() as u64);
                 sleep(Duration::from_millis(50)).await;
             }
@@ -165,7 +165,7 @@ impl Trial {
                 target().direct().emit(&number().to_string(), &padding);
             }
             if burst < BURSTS {
-                main().emit(&number().to_string(), &()).await.expect("there is a quorum");
+                main().emit(&number().to_string(), ()).await.expect("there is a quorum");
                 sleep_until(start + BURST_INTERVAL * burst as u32).await;
             }
         }

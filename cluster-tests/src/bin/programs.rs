@@ -83,9 +83,9 @@ fn serve_slowly(io: &Io) {
             let (id, milliseconds, _padding) = event;
             work(id, milliseconds).await;
             if id.is_multiple_of(20) {
-                socket.emit("progress", &id);
+                socket.emit("progress", id);
             }
-            ack.send(&id)
+            ack.send(id)
         },
     );
 }

@@ -50,7 +50,7 @@ fn serve(namespace: &NamespaceHandle) {
             answer(asked, ack).await;
         })
         .on("ask briefly", async |socket: Socket, Data(event): Data<String>, ack: Ack| {
-            answer(socket.itself().timeout(BRIEF).emit_with_ack(&event, &()), ack).await;
+            answer(socket.itself().timeout(BRIEF).emit_with_ack(&event, ()), ack).await;
         })
         .on("ask room", async |socket: Socket, Data(asked): Data<(String, Raw)>, ack: Ack| {
             ask_room(&socket, asked, ack).await;
@@ -65,7 +65,7 @@ fn serve(namespace: &NamespaceHandle) {
             namespace.within(room).disconnect_sockets(true);
         })
         .on_disconnect(async |socket: Socket, Reason(reason): Reason| {
-            socket.namespace().emit("gone", &(socket.id(), reason));
+            socket.namespace().emit("gone", (socket.id(), reason));
         });
 }
 

@@ -74,7 +74,7 @@ impl MyApi {
         my_api.emit_filtered("event2", "Hello World!", json!({"username": "guest"})).await?;
         my_api.emit_filtered("event2", "for nobody", json!({"username": "admin"})).await?;
         for value in 1..=5 {
-            my_api.emit("event3", &value).await?;
+            my_api.emit("event3", value).await?;
         }
         Ok(())
     }

@@ -121,7 +121,7 @@ impl Main {
 
     #[disconnect]
     fn gone(&self, socket: Socket, Reason(reason): Reason) {
-        socket.namespace().emit("gone", &(socket.id(), reason));
+        socket.namespace().emit("gone", (socket.id(), reason));
     }
 }
 
@@ -164,7 +164,7 @@ impl Slow {
         if socket.auth::<Value>().unwrap_or_default()["opens"] == true {
             gates.opened.notify_waiters();
         } else {
-            socket.emit("waiting", &());
+            socket.emit("waiting", ());
             opened.await;
         }
         *self.is_connected.lock().expect("nothing panics while it is told") = true;

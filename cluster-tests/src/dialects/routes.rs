@@ -23,7 +23,7 @@ fn serve(app: &Routes) -> Result<(), RouteError> {
     })?;
     app.route("who", who)?;
     app.route("shout", async |req: Request| -> Result<(), RouteError> {
-        let sent = req.io().broadcast("shouted", &req.raw()).await;
+        let sent = req.io().broadcast("shouted", req.raw()).await;
         answer(&req, sent)
     })?;
     app.route("news", async |req: Request| -> Result<(), RouteError> {
@@ -44,8 +44,8 @@ fn serve(app: &Routes) -> Result<(), RouteError> {
         req.io().disconnect();
     })?;
     app.route("add", async |req: Request| -> Result<(), RouteError> {
-        req.routes().route("added", async |req: Request| req.io().respond(&"late"))?;
-        req.io().respond(&());
+        req.routes().route("added", async |req: Request| req.io().respond("late"))?;
+        req.io().respond(());
         Ok(())
     })?;
     Ok(())
@@ -53,7 +53,7 @@ fn serve(app: &Routes) -> Result<(), RouteError> {
 
 fn answer<E: Into<RouteError>>(req: &Request, done: Result<(), E>) -> Result<(), RouteError> {
     done.map_err(Into::into)?;
-    req.io().respond(&());
+    req.io().respond(());
     Ok(())
 }
 
@@ -65,7 +65,7 @@ async fn who(req: Request) -> Result<(), RouteError> {
         session.insert("visits".to_owned(), (visits + 1).into());
     });
     visits.await?;
-    req.io().respond(&json!({
+    req.io().respond(json!({
         "id": req.socket()?.id(),
         "name": name,
         "visits": session.get()["visits"],
@@ -88,12 +88,12 @@ fn rooms() -> Group {
         })
         .route("tell", async |req: Request| -> Result<(), RouteError> {
             let room: String = req.data()?;
-            let told = req.io().room(&*room).broadcast("told", &("but me", &room)).await;
+            let told = req.io().room(&*room).broadcast("told", ("but me", &room)).await;
             answer(&req, told)
         })
         .route("tell all", async |req: Request| -> Result<(), RouteError> {
             let room: String = req.data()?;
-            let told = req.routes().room(&*room).broadcast("told", &("all", &room)).await;
+            let told = req.routes().room(&*room).broadcast("told", ("all", &room)).await;
             answer(&req, told)
         })
 }
@@ -112,6 +112,6 @@ async fn own(req: Request) -> Result<(), RouteError> {
         req.io().respond(&req.io().get("name")?);
         Ok(())
     })?;
-    req.io().respond(&());
+    req.io().respond(());
     Ok(())
 }

@@ -11,10 +11,10 @@ pub(crate) fn tell_pages(node: &Node) {
     let own = node.addresses().listen;
     let namespace = node.io().of("/");
     namespace.on_server_event("address", move |event: ServerEvent| async move {
-        event.answer(&own).expect("an address is JSON");
+        event.answer(own).expect("an address is JSON");
     });
     namespace.on("nodes", move |io: Io, ack: Ack| async move {
-        let answers = match io.server_side_emit_with_ack("address", &()).await {
+        let answers = match io.server_side_emit_with_ack("address", ()).await {
             Ok(answers) | Err(AckError::Partial { answers }) => answers,
             Err(_) => Vec::new(),
         };

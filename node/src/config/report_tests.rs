@@ -431,7 +431,7 @@ fn values_that_a_program_changes_have_it_as_their_source() {
 #[test]
 fn every_field_of_a_section_is_declared() {
     fn fields<T: serde::de::DeserializeOwned>(path: &str) -> Vec<String> {
-        let unknown = figment::util::nest(&format!("{path}unknown"), 1.into());
+        let unknown = figment::util::nest(format!("{path}unknown"), 1.into());
         let figment::error::Kind::UnknownField(_, names) =
             unknown.deserialize::<T>().err().unwrap().kind
         else {

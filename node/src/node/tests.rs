@@ -250,7 +250,7 @@ async fn drain_waits_for_a_paused_websocket_until_it_is_resumed_or_overdue() {
         client.send(Message::text(r#"421["ask"]"#)).await.unwrap();
         node.transport.drain_all();
         for _ in 0..2 {
-            node.io().emit("news", &()).await.unwrap();
+            node.io().emit("news", ()).await.unwrap();
             assert_eq!(receive(&mut client).await, Message::text(r#"42["news"]"#));
         }
         if is_resumed {

@@ -52,7 +52,7 @@ fn exports(api: &Api) -> Exports {
 fn application(io: &Io) -> Api {
     let api = Api::new(io);
     api.register("myApi", exports(&api)).unwrap();
-    io.of("/").on("ping", async |ack: flotilla::server::Ack| ack.send(&()).unwrap());
+    io.of("/").on("ping", async |ack: flotilla::server::Ack| ack.send(()).unwrap());
     api.on_connection(async |socket: Socket| {
         let written = socket.session().update(|session| {
             session.insert("username".into(), "guest".into());
@@ -175,7 +175,7 @@ async fn calls_that_crash_api_io_are_errors_for_their_sender() {
         assert!(text.starts_with(&start), "{text}");
     }
     unsubscribe(&mut client, "myApi.event").await;
-    api.handle("myApi").emit("event", &1).await.unwrap();
+    api.handle("myApi").emit("event", 1).await.unwrap();
     assert_eq!(client.so_far().await, [""; 0]);
     client.send(r#"29["myApi.sum",{"a":1,"b":2}]"#).await;
     client.expect("39[null,3]").await;
@@ -226,7 +226,7 @@ async fn subscription_made_twice_ends_after_two_unsubscribes() {
     {
         unsubscribe(&mut client, ended).await;
         client.so_far().await;
-        my_api.emit("event", &1).await.unwrap();
+        my_api.emit("event", 1).await.unwrap();
         assert_eq!(client.so_far().await.len(), expected);
     }
 }
@@ -254,7 +254,7 @@ async fn filtered_emit_reaches_subscribers_whose_session_matches() {
     my_api.emit_filtered("event", "for guest", json!({"username": "guest"})).await.unwrap();
     my_api.emit_filtered("other", "for guest", json!({"username": "guest"})).await.unwrap();
     assert_eq!(client.so_far().await, [r#"2["myApi.event","for guest"]"#]);
-    my_api.emit_filtered("event", &1, json!(["no filter"])).await.unwrap_err();
+    my_api.emit_filtered("event", 1, json!(["no filter"])).await.unwrap_err();
 }
 
 #[tokio::test]
@@ -293,7 +293,7 @@ async fn clients_of_a_stopped_api_only_see_their_connection_end() {
     let mut client = ready(&node).await;
     tokio::join!(api.stop(), client.expect_closed());
     assert!(!api.is_registered("myApi"));
-    api.handle("myApi").emit("event", &1).await.unwrap();
+    api.handle("myApi").emit("event", 1).await.unwrap();
     // The node still runs. It closes the connection, so that the client tries another node.
     node.io().of("/other").on_connect(async || {});
     let mut elsewhere = node.open().await;
@@ -369,7 +369,7 @@ async fn socket_io_2_client_gets_the_recorded_frames() {
     subscribe(&mut client, "myApi.event#1", json!({"$gte": 4})).await;
     client.so_far().await;
     for n in 3..=4 {
-        api.handle("myApi").emit("event", &n).await.unwrap();
+        api.handle("myApi").emit("event", n).await.unwrap();
     }
     client.expect(r#"2["myApi.event#1",4]"#).await;
 }
@@ -572,7 +572,7 @@ async fn recovered_subscribers_get_missed_filtered_emits() {
 
     for (data, username) in [(5, "guest"), (6, "admin"), (3, "guest"), (7, "guest")] {
         let filter = json!({"username": username});
-        my_api.emit_filtered("event", &data, filter).await.unwrap();
+        my_api.emit_filtered("event", data, filter).await.unwrap();
     }
     let mut client = nodes[2].open().await;
     client.ask("/", &json!({"pid": connect["pid"]}).to_string()).await;

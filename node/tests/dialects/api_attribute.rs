@@ -50,7 +50,7 @@ impl Shop {
 
     #[export]
     async fn announce(shop: ApiHandle, _socket: Socket, news: Value) -> Result<(), EmitError> {
-        shop.emit("news", &json!({"from": shop.name(), "news": news})).await
+        shop.emit("news", json!({"from": shop.name(), "news": news})).await
     }
 
     #[export]

@@ -232,7 +232,7 @@ async fn requests_to_routes_are_measured() {
     let held = gate.clone();
     let node = start(|io: &Io| {
         let app = Routes::new(io);
-        app.route("shop.works", async |request: Request| request.io().respond(&())).unwrap();
+        app.route("shop.works", async |request: Request| request.io().respond(())).unwrap();
         app.route("shop.fails", async |_: Request| Err::<(), _>("no")).unwrap();
         app.route("shop.panics", async |_: Request| panic_now()).unwrap();
         app.route("shop.panics_later", |_: Request| panic_later()).unwrap();
@@ -240,7 +240,7 @@ async fn requests_to_routes_are_measured() {
             let gate = held.clone();
             async move {
                 gate.pass().await;
-                request.io().respond(&());
+                request.io().respond(());
             }
         };
         app.route("shop.waits", waits).unwrap();

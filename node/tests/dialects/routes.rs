@@ -15,7 +15,7 @@ use tokio::sync::Barrier;
 
 /// Adds the route that [`Client::so_far`] needs.
 fn ping(routes: &Routes) {
-    routes.route("ping", async |req: Request| req.io().respond(&())).unwrap();
+    routes.route("ping", async |req: Request| req.io().respond(())).unwrap();
 }
 
 /// Starts a node with routes in `/`. The test can add more routes later.
@@ -48,14 +48,14 @@ async fn route_gets_the_first_argument_and_answers_by_the_ack() {
         .unwrap();
         app.route("three", async |req: Request| {
             req.io().respond(&(1, "two", json!({"three": 3})));
-            req.io().respond(&"the first answer counts");
+            req.io().respond("the first answer counts");
         })
         .unwrap();
         app.route("ready", async |req: Request| {
-            req.io().emit("talk", &json!({"message": "io event"}));
+            req.io().emit("talk", json!({"message": "io event"}));
         })
         .unwrap();
-        app.route("raw", async |req: Request| req.io().respond(&req.raw())).unwrap();
+        app.route("raw", async |req: Request| req.io().respond(req.raw())).unwrap();
     })
     .await;
     let mut client = node.connect().await;
@@ -81,9 +81,9 @@ async fn group_has_a_route_for_each_key_and_later_routes_replace_earlier_ones() 
         let customers = Group::new()
             .route("create", async |req: Request| {
                 let created: Value = req.data().unwrap();
-                req.io().respond(&json!({"created": created}));
+                req.io().respond(json!({"created": created}));
             })
-            .route("read", async |req: Request| req.io().respond(&req.route_name()));
+            .route("read", async |req: Request| req.io().respond(req.route_name()));
         app.route("customers", customers).unwrap();
     })
     .await;
@@ -96,7 +96,7 @@ async fn group_has_a_route_for_each_key_and_later_routes_replace_earlier_ones() 
     client.send(r#"22["create"]"#).await;
     assert_eq!(client.so_far().await, Vec::<String>::new());
 
-    let later = Group::new().route("read", async |req: Request| req.io().respond(&"later"));
+    let later = Group::new().route("read", async |req: Request| req.io().respond("later"));
     routes.route("customers", later).unwrap();
     assert_eq!(ask(&mut client, r#"["customers:read"]"#).await, r#"["later"]"#);
     assert!(routes.has_route("customers:create"), "others of the group stay");
@@ -108,7 +108,7 @@ async fn routes_registered_late_reach_connected_sockets() {
     let mut client = node.connect().await;
     client.send(r#"21["late"]"#).await;
     assert_eq!(client.so_far().await, Vec::<String>::new());
-    routes.route("late", async |req: Request| req.io().respond(&"here")).unwrap();
+    routes.route("late", async |req: Request| req.io().respond("here")).unwrap();
     assert_eq!(ask(&mut client, r#"["late"]"#).await, r#"["here"]"#);
 }
 
@@ -135,20 +135,20 @@ async fn reserved_names_are_refused_and_nothing_of_their_group_is_added() {
     }
     // A reserved name can be a part of the name of a route.
     routes
-        .route("error", Group::new().route("disconnect", async |req: Request| req.io().respond(&1)))
+        .route("error", Group::new().route("disconnect", async |req: Request| req.io().respond(1)))
         .unwrap();
     let mut client = node.connect().await;
     assert_eq!(ask(&mut client, r#"["error:disconnect"]"#).await, "[1]");
     // express.io runs a route named `disconnect` when a socket leaves. Flotilla has a handler for
     // this.
-    assert!(matches!(routes.broadcast("disconnect", &()).await, Err(EmitError::Reserved)));
+    assert!(matches!(routes.broadcast("disconnect", ()).await, Err(EmitError::Reserved)));
 }
 
 /// Clients send this event with `socket.send`.
 #[tokio::test]
 async fn route_can_be_named_message() {
     let (node, _routes) = start_routes(|app| {
-        app.route("message", async |req: Request| req.io().respond(&req.raw())).unwrap();
+        app.route("message", async |req: Request| req.io().respond(req.raw())).unwrap();
         app.configure_all(|app| drop(app.enable("open")));
         assert!(app.enabled("open"));
     })
@@ -165,7 +165,7 @@ async fn route_that_owns_its_socket_is_dropped_when_the_socket_ends() {
             let socket = Arc::new(req.socket().unwrap().clone());
             sender.try_send(Arc::downgrade(&socket)).unwrap();
             let own = move |req: Request| {
-                req.io().respond(&socket.is_connected());
+                req.io().respond(socket.is_connected());
                 std::future::ready(())
             };
             std::future::ready(req.io().on("own", own))
@@ -197,7 +197,7 @@ fn forwarding(app: &Routes) {
     app.route("circle", async |req: Request| req.io().route("circle").await).unwrap();
     app.route("falls back", async |req: Request| {
         if let Err(RouteError::Missing(name)) = req.io().route("nowhere").await {
-            req.io().respond(&format!("without {name}"));
+            req.io().respond(format!("without {name}"));
         }
     })
     .unwrap();
@@ -254,17 +254,17 @@ async fn route_that_fails_or_panics_affects_only_its_own_request() {
         })
         .unwrap();
         app.route("answers, then panics", async |req: Request| -> Result<(), RouteError> {
-            req.io().respond(&"done");
+            req.io().respond("done");
             panic!("as the test wants")
         })
         .unwrap();
         app.route("no json", async |req: Request| {
-            req.io().respond(&std::collections::HashMap::from([((1, 2), 3)]));
+            req.io().respond(std::collections::HashMap::from([((1, 2), 3)]));
         })
         .unwrap();
         app.route("greets", async |req: Request| -> Result<(), RouteError> {
             let Customer { name } = req.data()?;
-            req.io().respond(&format!("hello {name}"));
+            req.io().respond(format!("hello {name}"));
             Ok(())
         })
         .unwrap();
@@ -299,26 +299,26 @@ fn rooms(io: &Io) {
         let room: String = req.data()?;
         req.io().join(&*room).await?;
         req.io().room(&*room).broadcast("announce", &("new in", room)).await?;
-        req.io().respond(&());
+        req.io().respond(());
         Ok(())
     })
     .unwrap();
     app.route("exit", async |req: Request| -> Result<(), RouteError> {
         req.io().leave(req.data::<String>()?).await?;
-        req.io().respond(&());
+        req.io().respond(());
         Ok(())
     })
     .unwrap();
     app.route("shout", async |req: Request| -> Result<(), RouteError> {
         req.io().broadcast("shouted", &req.data::<Value>()?).await?;
-        req.io().respond(&());
+        req.io().respond(());
         Ok(())
     })
     .unwrap();
     app.route("to all", async |req: Request| -> Result<(), RouteError> {
-        req.routes().broadcast("news", &("for", "all")).await?;
-        req.routes().room("r").broadcast("news", &("for", "r")).await?;
-        req.io().respond(&());
+        req.routes().broadcast("news", ("for", "all")).await?;
+        req.routes().room("r").broadcast("news", ("for", "r")).await?;
+        req.io().respond(());
         Ok(())
     })
     .unwrap();
@@ -365,7 +365,7 @@ async fn socket_has_values_and_routes_of_its_own_and_can_be_disconnected() {
                 Ok(())
             })?;
             let refused = req.io().on("disconnect", async |_req: Request| {}).unwrap_err();
-            req.io().respond(&refused.to_string().contains("disconnect"));
+            req.io().respond(refused.to_string().contains("disconnect"));
             Ok(())
         })
         .unwrap();
@@ -393,16 +393,16 @@ async fn socket_has_values_and_routes_of_its_own_and_can_be_disconnected() {
 async fn route_of_a_socket_runs_after_the_applications_route_with_one_ack() {
     let (node, _routes) = start_routes(|app| {
         app.route("greet", async |req: Request| {
-            req.io().emit("greeted by", &"the application");
-            req.io().respond(&"first");
+            req.io().emit("greeted by", "the application");
+            req.io().respond("first");
         })
         .unwrap();
         app.route("listen", async |req: Request| -> Result<(), RouteError> {
             req.io().on("greet", async |req: Request| {
-                req.io().emit("greeted by", &"its own");
-                req.io().respond(&"second");
+                req.io().emit("greeted by", "its own");
+                req.io().respond("second");
             })?;
-            req.io().respond(&());
+            req.io().respond(());
             Ok(())
         })
         .unwrap();
@@ -515,7 +515,7 @@ async fn requests_of_one_socket_start_in_order_and_run_concurrently() {
             async move {
                 let place = started.fetch_add(1, Ordering::Relaxed);
                 both.wait().await;
-                req.io().respond(&place);
+                req.io().respond(place);
             }
         })
         .unwrap();
@@ -536,12 +536,12 @@ async fn each_namespace_has_its_own_routes_also_for_older_clients() {
         for namespace in ["/", "/shop"] {
             let app = Routes::of(io, namespace);
             app.route("where", async |req: Request| {
-                req.io().respond(&req.socket().unwrap().namespace_name());
+                req.io().respond(req.socket().unwrap().namespace_name());
             })
             .unwrap();
             app.route("file", async |req: Request| {
                 let Binary(bytes) = req.data().unwrap();
-                req.io().respond(&bytes.len());
+                req.io().respond(bytes.len());
             })
             .unwrap();
         }

@@ -21,13 +21,13 @@ const BRIEF: HttpLimits = HttpLimits { timeout: Duration::from_secs(3), max_body
 
 fn register(io: &Io) -> Routes {
     let app = Routes::with_limits(io, "/", BRIEF);
-    app.route("hello", async |req: Request| req.io().respond(&json!({"hello": "from io route"})))
+    app.route("hello", async |req: Request| req.io().respond(json!({"hello": "from io route"})))
         .unwrap();
-    app.route("ping", async |req: Request| req.io().respond(&())).unwrap();
+    app.route("ping", async |req: Request| req.io().respond(())).unwrap();
     app.route("data", async |req: Request| -> Result<(), RouteError> {
         let http = req.http().unwrap();
         let method = http.method.as_str();
-        req.io().respond(&json!([method, http.uri.path(), req.data::<Value>()?, req.raw().json()]));
+        req.io().respond(json!([method, http.uri.path(), req.data::<Value>()?, req.raw().json()]));
         Ok(())
     })
     .unwrap();
@@ -46,23 +46,23 @@ fn register(io: &Io) -> Routes {
     app.route("forgets", async |_req: Request| {}).unwrap();
     app.route("hangs", async |req: Request| {
         std::future::pending::<()>().await;
-        req.io().respond(&"never");
+        req.io().respond("never");
     })
     .unwrap();
     app.route("later", async |req: Request| {
-        spawn(async move { req.io().respond(&"later") });
+        spawn(async move { req.io().respond("later") });
     })
     .unwrap();
     app.route("shout", async |req: Request| -> Result<(), RouteError> {
         req.io().broadcast("shouted", &req.data::<Value>()?).await?;
-        req.io().room("r").broadcast("to room", &1).await?;
-        req.io().respond(&());
+        req.io().room("r").broadcast("to room", 1).await?;
+        req.io().respond(());
         Ok(())
     })
     .unwrap();
     app.route("join", async |req: Request| -> Result<(), RouteError> {
         req.io().join("r").await?;
-        req.io().respond(&());
+        req.io().respond(());
         Ok(())
     })
     .unwrap();
@@ -76,14 +76,14 @@ fn register(io: &Io) -> Routes {
         Ok(())
     })
     .unwrap();
-    app.route("cookie", async |req: Request| req.io().respond(&req.cookie("taste"))).unwrap();
+    app.route("cookie", async |req: Request| req.io().respond(req.cookie("taste"))).unwrap();
     app.route(
         "posts",
         Group::new()
-            .route("read", async |req: Request| req.io().respond(&("read", req.param("id"), 1)))
-            .route("list", async |req: Request| req.io().respond(&json!(["list"])))
+            .route("read", async |req: Request| req.io().respond(("read", req.param("id"), 1)))
+            .route("list", async |req: Request| req.io().respond(json!(["list"])))
             .route("update", async |req: Request| -> Result<(), RouteError> {
-                req.io().respond(&json!([req.param("id"), req.data::<Value>()?]));
+                req.io().respond(json!([req.param("id"), req.data::<Value>()?]));
                 Ok(())
             }),
     )
@@ -94,8 +94,8 @@ fn register(io: &Io) -> Routes {
 /// Adds routes that use actions for which a socket is needed.
 fn register_socket_verbs(app: &Routes) {
     app.route("emit", async |req: Request| {
-        req.io().emit("to nobody", &());
-        req.io().respond(&"too late");
+        req.io().emit("to nobody", ());
+        req.io().respond("too late");
     })
     .unwrap();
     app.route("leave", async |req: Request| req.io().leave("r").await).unwrap();
@@ -234,8 +234,8 @@ async fn route_continues_after_its_client_has_left() {
         async move {
             started.notify_one();
             go_on.notified().await;
-            req.io().broadcast("done", &());
-            req.io().respond(&"to nobody");
+            req.io().broadcast("done", ());
+            req.io().respond("to nobody");
         }
     })
     .unwrap();

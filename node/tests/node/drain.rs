@@ -368,12 +368,12 @@ async fn handler_that_emits_for_ever_gets_an_error_from_a_drain_that_waits_for_n
     let node = start_full("n1", Vec::new(), settings, |io: &Io| {
         io.of("/").on("work", async |io: Io, ack: Ack| {
             let error = loop {
-                if let Err(error) = io.emit("worked", &()).await {
+                if let Err(error) = io.emit("worked", ()).await {
                     break error;
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
             };
-            ack.send(&matches!(error, EmitError::Draining)).unwrap();
+            ack.send(matches!(error, EmitError::Draining)).unwrap();
         });
     })
     .await;

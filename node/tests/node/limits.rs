@@ -266,7 +266,7 @@ async fn client_that_owes_an_ack_is_read_and_its_surplus_events_get_no_ack() {
     }
     client.send(&question.replacen('2', "3", 1)).await;
     assert_eq!(asked.answer::<String>().await.unwrap(), "there?");
-    node.io().emit("marker", &1).await.unwrap();
+    node.io().emit("marker", 1).await.unwrap();
     client.expect(r#"2["marker",1]"#).await;
     assert_eq!(gate.started.load(Ordering::SeqCst), ADMITTED);
 }

@@ -25,9 +25,9 @@ fn application(io: &Io) {
                     if stopped.load(Ordering::Relaxed) {
                         break;
                     }
-                    socket.emit("n", &()).await.unwrap();
+                    socket.emit("n", ()).await.unwrap();
                 }
-                ack.send(&stopped.load(Ordering::Relaxed)).unwrap();
+                ack.send(stopped.load(Ordering::Relaxed)).unwrap();
             }
         })
         .on("stop", move || {
@@ -41,7 +41,7 @@ fn application(io: &Io) {
 async fn write(io: Io, writer: usize, counter: Arc<AtomicUsize>, stop: Arc<AtomicBool>) -> usize {
     let mut written = 0;
     while !stop.load(Ordering::Relaxed) {
-        io.of("/").emit("msg", &(writer, written)).await.unwrap();
+        io.of("/").emit("msg", (writer, written)).await.unwrap();
         written += 1;
         counter.fetch_add(1, Ordering::Relaxed);
     }
@@ -95,7 +95,7 @@ async fn packets_keep_their_order_when_a_second_node_joins() {
     for writer in writers {
         written.push(writer.await.unwrap());
     }
-    first.io().of("/").emit("end", &()).await.unwrap();
+    first.io().of("/").emit("end", ()).await.unwrap();
 
     let (early, late) = (early.await.unwrap(), late.await.unwrap());
     for (writer, written) in written.into_iter().enumerate() {

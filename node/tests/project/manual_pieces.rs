@@ -100,9 +100,9 @@ async fn socket<T: Clone + Send + Sync + 'static>(io: &Io, socket: Socket, room:
 }
 
 fn program_order(io: &Io, socket: Socket) {
-    io.to("staff").emit("news", &"first"); // does not reach the socket
+    io.to("staff").emit("news", "first"); // does not reach the socket
     socket.join("staff");
-    io.to("staff").emit("news", &"second"); // reaches the socket
+    io.to("staff").emit("news", "second"); // reaches the socket
 }
 
 fn namespace(namespace: NamespaceHandle, prefix: &str, projector: Arc<dyn Projector>) {

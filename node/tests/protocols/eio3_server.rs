@@ -33,11 +33,11 @@ async fn connect(node: &TestNode) -> Client {
 /// Registers handlers for `ping`, `echo` and questions about the client.
 fn serve(io: &Io, namespace: &str) {
     io.of(namespace)
-        .on("ping", async |ack: Ack| ack.send(&()).unwrap())
+        .on("ping", async |ack: Ack| ack.send(()).unwrap())
         .on("echo", async |args: Args, ack: Ack| ack.send_args(&args))
         .on("join", async |socket: Socket, Data(room): Data<String>, ack: Ack| {
             socket.join(room).await.unwrap();
-            ack.send(&()).unwrap();
+            ack.send(()).unwrap();
         })
         .on("me", async |socket: Socket, Auth(auth): Auth<Value>, ack: Ack| {
             ack.send(&(socket.id(), &*socket.client_id(), auth)).unwrap();
@@ -49,7 +49,7 @@ async fn client_is_in_the_main_namespace_at_once_with_the_id_of_the_connection()
     let node = start(|io| {
         serve(io, "/");
         io.of("/").on_connect(async |socket: Socket| {
-            socket.emit("hello", &socket.id());
+            socket.emit("hello", socket.id());
         });
     })
     .await;
@@ -61,7 +61,7 @@ async fn client_is_in_the_main_namespace_at_once_with_the_id_of_the_connection()
     client.expect(&format!(r#"30["{id}","{id}",null]"#)).await;
     client.send(r#"21["echo","é😀",{"a":[1]}]"#).await;
     client.expect(r#"31["é😀",{"a":[1]}]"#).await;
-    node.io().to(id.as_str()).emit("dm", &1).await.unwrap();
+    node.io().to(id.as_str()).emit("dm", 1).await.unwrap();
     client.expect(r#"2["dm",1]"#).await;
     let sockets = node.io().operator().fetch_sockets();
     assert_eq!(sockets.len(), 1);
@@ -92,14 +92,14 @@ async fn namespace_may_have_a_query_and_its_socket_is_reached_by_the_clients_id(
         assert_eq!(id.len(), 20);
 
         let chat = node.io().of("/chat");
-        chat.to(own.as_str()).emit("dm", &1).await.unwrap();
+        chat.to(own.as_str()).emit("dm", 1).await.unwrap();
         client.expect(r#"2/chat,["dm",1]"#).await;
-        chat.except(own.as_str()).emit("others", &2).await.unwrap();
+        chat.except(own.as_str()).emit("others", 2).await.unwrap();
         other.expect(r#"2/chat,["others",2]"#).await;
         let found = chat.to(own.as_str()).fetch_sockets();
         assert_eq!(found.len(), 1);
         assert_eq!((found[0].id.as_str(), &*found[0].client_id()), (&*id, &*own));
-        found[0].emit("by id", &3).await.unwrap();
+        found[0].emit("by id", 3).await.unwrap();
         client.expect(r#"2/chat,["by id",3]"#).await;
 
         client.send("1/chat,").await;
@@ -237,7 +237,7 @@ async fn reasons_are_the_same_as_for_other_clients() {
     assert_eq!(reasons.recv().await, Some("server namespace disconnect"));
     client.send("0").await;
     client.expect("0").await;
-    node.io().to(client.id.as_str()).emit("back", &1).await.unwrap();
+    node.io().to(client.id.as_str()).emit("back", 1).await.unwrap();
     client.expect(r#"2["back",1]"#).await;
 }
 
@@ -268,7 +268,7 @@ async fn clients_of_both_revisions_share_rooms_across_nodes() {
             client.expect_binary(&[prefix, &[7; 300]].concat()).await;
         }
     }
-    third.io().to(v4.id.as_str()).emit("dm", &1).await.unwrap();
+    third.io().to(v4.id.as_str()).emit("dm", 1).await.unwrap();
     v4.expect(r#"2["dm",1]"#).await;
     let ids: Vec<_> =
         third.io().to("mixed").fetch_sockets().iter().map(|s| s.client_id()).collect();

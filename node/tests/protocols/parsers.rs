@@ -116,11 +116,11 @@ async fn start(parser: ParserChoice) -> (TestNode, mpsc::Receiver<&'static str>)
         io.of("/")
             .on("echo", async |args: Args, ack: Ack| ack.send_args(&args))
             .on("ask", async |socket: Socket, ack: Ack| {
-                let answer: u32 = socket.emit_with_ack("add", &(40, 2)).answer().await.unwrap();
-                ack.send(&answer).unwrap();
+                let answer: u32 = socket.emit_with_ack("add", (40, 2)).answer().await.unwrap();
+                ack.send(answer).unwrap();
             })
             .on("all", async |socket: Socket, args: Args| {
-                socket.io().emit("msg", &args.text().len()).await.unwrap();
+                socket.io().emit("msg", args.text().len()).await.unwrap();
             })
             .on("leave", async |socket: Socket| drop(socket.disconnect(false)))
             .on_disconnect(move |Reason(reason): Reason| {

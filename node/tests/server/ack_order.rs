@@ -9,22 +9,22 @@ use crate::common::start_three;
 fn application(io: &Io) {
     io.of("/")
         .on("to the socket", async |socket: Socket, ack: Ack| {
-            drop(socket.emit("event", &1));
-            ack.send(&2).unwrap();
+            drop(socket.emit("event", 1));
+            ack.send(2).unwrap();
         })
         .on("to its room", async |socket: Socket, ack: Ack| {
             drop(socket.join("room"));
-            drop(socket.namespace().to("room").emit("event", &1));
-            ack.send(&2).unwrap();
+            drop(socket.namespace().to("room").emit("event", 1));
+            ack.send(2).unwrap();
         })
         .on("to all", async |socket: Socket, ack: Ack| {
-            drop(socket.namespace().emit("event", &1));
-            ack.send(&2).unwrap();
+            drop(socket.namespace().emit("event", 1));
+            ack.send(2).unwrap();
         })
         .on("from a task of its own", async |socket: Socket, ack: Ack| {
             crate::common::spawn(async move {
-                drop(socket.emit("event", &1));
-                ack.send(&2).unwrap();
+                drop(socket.emit("event", 1));
+                ack.send(2).unwrap();
             });
         });
 }

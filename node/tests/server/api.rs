@@ -22,10 +22,10 @@ async fn handlers_get_the_values_of_their_extractors() {
     }
     let node = start(|io: &Io| {
         io.of("/")
-            .on("sum", async |Data((a, b)): Data<(i64, i64)>, ack: Ack| ack.send(&(a + b)).unwrap())
-            .on("point", async |Data(at): Data<Point>, ack: Ack| ack.send(&(at.x, at.y)).unwrap())
+            .on("sum", async |Data((a, b)): Data<(i64, i64)>, ack: Ack| ack.send((a + b)).unwrap())
+            .on("point", async |Data(at): Data<Point>, ack: Ack| ack.send((at.x, at.y)).unwrap())
             .on("maybe", async |data: Result<Data<u8>, ExtractError>, ack: Ack| {
-                ack.send(&data.is_ok()).unwrap();
+                ack.send(data.is_ok()).unwrap();
             })
             .on("name", async |EventName(name): EventName, socket: Socket, ack: Ack| {
                 ack.send(&(name, socket.id())).unwrap();
@@ -109,7 +109,7 @@ async fn events_of_one_client_start_in_order_and_run_concurrently() {
                     ack.send("slow").unwrap();
                 }
             })
-            .on("quick", async |Data(n): Data<u32>, ack: Ack| ack.send(&n).unwrap());
+            .on("quick", async |Data(n): Data<u32>, ack: Ack| ack.send(n).unwrap());
     })
     .await;
     let mut client = node.connect().await;
@@ -134,7 +134,7 @@ async fn handler_that_panics_affects_no_other_event() {
                 }
                 panic!("as the test wants");
             })
-            .on("ping", async |ack: Ack| ack.send(&()).unwrap());
+            .on("ping", async |ack: Ack| ack.send(()).unwrap());
     })
     .await;
     let mut client = node.connect().await;
@@ -164,11 +164,11 @@ async fn middleware_accepts_or_refuses_clients_and_prepares_sockets() {
                 if socket.auth::<Value>().unwrap()["key"] == "late" {
                     return Err(ConnectError::new("too late"));
                 }
-                socket.emit("early", &1);
+                socket.emit("early", 1);
                 Ok(())
             })
             .on_connect(async |socket: Socket| {
-                socket.emit("rooms", &socket.rooms());
+                socket.emit("rooms", socket.rooms());
             });
     })
     .await;
@@ -261,7 +261,7 @@ async fn events_sent_before_the_connect_answer_wait_for_the_connect_handler() {
             })
             .on("early", move |Data(text): Data<String>, ack: Ack| {
                 note(&events, text);
-                ack.send(&()).unwrap();
+                ack.send(()).unwrap();
                 async {}
             });
     })
@@ -324,12 +324,12 @@ fn note_ends(io: &Io, namespace: &str, notes: &Notes) {
         })
         .on("join", async |socket: Socket, Data(room): Data<String>, ack: Ack| {
             socket.join(room).await.unwrap();
-            ack.send(&()).unwrap();
+            ack.send(()).unwrap();
         })
         .on("kick", async |socket: Socket, Data(close): Data<bool>| {
-            socket.emit("last", &());
+            socket.emit("last", ());
             socket.disconnect(close);
-            socket.emit("lost", &());
+            socket.emit("lost", ());
         });
 }
 
@@ -388,12 +388,12 @@ async fn emit_that_is_awaited_arrives_before_the_ack() {
     let node = start(|io: &Io| {
         io.of("/").on("go", async |io: Io, Data(count): Data<u32>, ack: Ack| {
             for n in 0..count {
-                let sent = io.emit("msg", &n);
+                let sent = io.emit("msg", n);
                 if n + 1 == count {
                     sent.await.unwrap();
                 }
             }
-            ack.send(&()).unwrap();
+            ack.send(()).unwrap();
         });
     })
     .await;
@@ -414,20 +414,20 @@ async fn emits_and_joins_keep_their_order_without_await() {
                     session.insert("n".to_owned(), n.into());
                 });
             };
-            socket.emit("msg", &1);
-            io.to("r").emit("msg", &"not yet in");
+            socket.emit("msg", 1);
+            io.to("r").emit("msg", "not yet in");
             socket.join("r");
-            io.to("r").emit("msg", &2);
+            io.to("r").emit("msg", 2);
             session(1);
-            io.operator().session(json!({"n": 1})).emit("msg", &3);
+            io.operator().session(json!({"n": 1})).emit("msg", 3);
             session(2);
-            io.operator().session(json!({"n": 1})).emit("msg", &"was 1");
-            io.to(socket.id()).emit("msg", &4);
+            io.operator().session(json!({"n": 1})).emit("msg", "was 1");
+            io.to(socket.id()).emit("msg", 4);
             socket.leave("r");
-            io.to("r").emit("msg", &"left");
-            io.emit("msg", &5);
+            io.to("r").emit("msg", "left");
+            io.emit("msg", 5);
             socket.disconnect(false);
-            io.emit("msg", &"gone");
+            io.emit("msg", "gone");
         });
     })
     .await;
@@ -444,19 +444,19 @@ async fn emit_with_ack_returns_the_answer_or_an_error() {
     let node = start(|io: &Io| {
         io.of("/")
             .on("ask me", async |socket: Socket, ack: Ack| {
-                let sum: i64 = socket.emit_with_ack("sum", &(1, 2)).answer().await.unwrap();
-                ack.send(&sum).unwrap();
+                let sum: i64 = socket.emit_with_ack("sum", (1, 2)).answer().await.unwrap();
+                ack.send(sum).unwrap();
             })
             .on("ask in vain", async |socket: Socket, ack: Ack| {
                 let asked = socket.itself().timeout(Duration::from_millis(20));
-                let answer = asked.emit_with_ack("never", &()).answer::<Value>().await;
+                let answer = asked.emit_with_ack("never", ()).answer::<Value>().await;
                 let is_partial =
                     matches!(answer, Err(AckError::Partial { answers }) if answers.is_empty());
-                ack.send(&is_partial).unwrap();
+                ack.send(is_partial).unwrap();
             })
             .on("ask wrongly", async |socket: Socket, ack: Ack| {
-                let answer = socket.emit_with_ack("shape", &()).answer::<bool>().await;
-                ack.send(&matches!(answer, Err(AckError::Shape(_)))).unwrap();
+                let answer = socket.emit_with_ack("shape", ()).answer::<bool>().await;
+                ack.send(matches!(answer, Err(AckError::Shape(_)))).unwrap();
             });
     })
     .await;
@@ -485,7 +485,7 @@ async fn many_clients_answer_and_those_that_leave_are_not_waited_for() {
     .await;
     let [mut ann, mut bob, mut eve] =
         [node.connect().await, node.connect().await, node.connect().await];
-    let asked = node.io().of("/").timeout(crate::common::PATIENCE).emit_with_ack("who", &());
+    let asked = node.io().of("/").timeout(crate::common::PATIENCE).emit_with_ack("who", ());
     let answers = spawn(asked.answers());
     ann.answer(r#"["who"]"#, r#"["ann"]"#).await;
     bob.answer(r#"["who"]"#, r#"["bob"]"#).await;
@@ -496,12 +496,12 @@ async fn many_clients_answer_and_those_that_leave_are_not_waited_for() {
     texts.sort();
     assert_eq!(texts, [r#"["ann"]"#, r#"["bob"]"#]);
 
-    let nobody = node.io().to("empty").emit_with_ack("who", &());
+    let nobody = node.io().to("empty").emit_with_ack("who", ());
     assert!(nobody.answers().await.unwrap().is_empty());
-    let nobody = node.io().to("empty").emit_with_ack("who", &()).answer::<Value>().await;
+    let nobody = node.io().to("empty").emit_with_ack("who", ()).answer::<Value>().await;
     assert!(matches!(nobody, Err(AckError::Gone)), "{nobody:?}");
 
-    let asked = node.io().of("/").timeout(Duration::from_millis(50)).emit_with_ack("who", &());
+    let asked = node.io().of("/").timeout(Duration::from_millis(50)).emit_with_ack("who", ());
     ann.answer(r#"["who"]"#, r#"["ann"]"#).await;
     bob.text().await;
     match asked.await {
@@ -521,7 +521,7 @@ async fn sockets_have_handlers_and_values_of_their_own() {
                 socket.set_extension(Count(0.into()));
                 socket.on("count", async |socket: Socket, ack: Ack| {
                     let count = socket.extension::<Count>().unwrap();
-                    ack.send(&count.0.fetch_add(1, std::sync::atomic::Ordering::Relaxed)).unwrap();
+                    ack.send(count.0.fetch_add(1, std::sync::atomic::Ordering::Relaxed)).unwrap();
                 });
                 let notes = theirs.clone();
                 socket.on_disconnect(move |Reason(reason): Reason| {
@@ -531,7 +531,7 @@ async fn sockets_have_handlers_and_values_of_their_own() {
                 async {}
             })
             .on("off", async |socket: Socket| socket.off("count"))
-            .on("ping", async |ack: Ack| ack.send(&()).unwrap());
+            .on("ping", async |ack: Ack| ack.send(()).unwrap());
     })
     .await;
     let mut client = node.connect().await;

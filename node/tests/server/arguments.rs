@@ -15,11 +15,11 @@ async fn binary_data_survives_in_untyped_values() {
             .on("same", async |Data(value): Data<Value>, ack: Ack| ack.send(&value).unwrap())
             .on("len", async |Data(value): Data<Value>, ack: Ack| {
                 let file: Binary = serde_json::from_value(value["file"].clone()).unwrap();
-                ack.send(&file.0.len()).unwrap();
+                ack.send(file.0.len()).unwrap();
             })
             .on("make", async |socket: Socket| {
                 let file = Binary(Bytes::from_static(b"\x00\xff"));
-                socket.emit("made", &json!({"file": file}));
+                socket.emit("made", json!({"file": file}));
             });
     })
     .await;
@@ -47,7 +47,7 @@ async fn half_of_a_character_is_read_as_a_replacement_character() {
             .on("say", async |Data(text): Data<String>, ack: Ack| ack.send(&text).unwrap())
             .on("auth", async |Auth(auth): Auth<Value>, ack: Ack| ack.send(&auth).unwrap())
             .on("ask me", async |socket: Socket, ack: Ack| {
-                let answer: String = socket.emit_with_ack("ask", &()).answer().await.unwrap();
+                let answer: String = socket.emit_with_ack("ask", ()).answer().await.unwrap();
                 ack.send(&answer).unwrap();
             });
     })
@@ -67,7 +67,7 @@ async fn half_of_a_character_is_read_as_a_replacement_character() {
 async fn event_that_does_not_fit_and_has_no_other_answer_is_answered_with_an_error() {
     let node = start(|io: &Io| {
         io.of("/")
-            .on("add", async |Data((a, b)): Data<(i64, i64)>, ack: Ack| ack.send(&(a + b)).unwrap())
+            .on("add", async |Data((a, b)): Data<(i64, i64)>, ack: Ack| ack.send((a + b)).unwrap())
             .on("two", async |Data(_number): Data<i64>| {})
             .on("two", async |ack: Ack| {
                 tokio::task::yield_now().await;
@@ -75,7 +75,7 @@ async fn event_that_does_not_fit_and_has_no_other_answer_is_answered_with_an_err
             })
             .on("noted", async |Data(_number): Data<i64>| {})
             .on("noted", async || {})
-            .on("ping", async |ack: Ack| ack.send(&()).unwrap());
+            .on("ping", async |ack: Ack| ack.send(()).unwrap());
     })
     .await;
     let mut client = node.connect().await;

@@ -16,13 +16,13 @@ fn application(io: &Io) {
         namespace
             .on("join", async |socket: Socket, Data(rooms): Data<Vec<String>>, ack: Ack| {
                 socket.join(rooms).await.unwrap();
-                ack.send(&()).unwrap();
+                ack.send(()).unwrap();
             })
             .on("burst", async |socket: Socket, Data(count): Data<u32>, ack: Ack| {
                 for n in 0..count {
-                    socket.namespace().emit("msg", &(socket.id(), n));
+                    socket.namespace().emit("msg", (socket.id(), n));
                 }
-                ack.send(&()).unwrap();
+                ack.send(()).unwrap();
             });
     }
 }
@@ -81,13 +81,13 @@ async fn operators_reach_sockets_on_all_nodes() {
         let namespaces: Vec<NamespaceHandle> =
             nodes.iter().map(|node| node.io().of(name)).collect();
         let from = &namespaces[1];
-        from.emit("msg", &"all").await.unwrap();
-        from.to("r0").within("r2").emit("msg", &"ends").await.unwrap();
-        from.except("r0").emit("msg", &"not the first").await.unwrap();
-        from.to(c.id.clone()).emit("msg", &"third").await.unwrap();
-        from.direct().to("r2").emit("msg", &"direct").await.unwrap();
-        from.volatile().to("r1").emit("msg", &"volatile").await.unwrap();
-        from.local().emit("msg", &"local").await.unwrap();
+        from.emit("msg", "all").await.unwrap();
+        from.to("r0").within("r2").emit("msg", "ends").await.unwrap();
+        from.except("r0").emit("msg", "not the first").await.unwrap();
+        from.to(c.id.clone()).emit("msg", "third").await.unwrap();
+        from.direct().to("r2").emit("msg", "direct").await.unwrap();
+        from.volatile().to("r1").emit("msg", "volatile").await.unwrap();
+        from.local().emit("msg", "local").await.unwrap();
         expect(&mut a, name, &["all", "ends"]).await;
         expect(&mut b, name, &["all", "not the first", "volatile", "local"]).await;
         expect(&mut c, name, &["all", "ends", "not the first", "third"]).await;
@@ -102,7 +102,7 @@ async fn operators_reach_sockets_on_all_nodes() {
             })
             .await
             .unwrap();
-        namespaces[0].session(json!({"user": "c"})).emit("msg", &"by session").await.unwrap();
+        namespaces[0].session(json!({"user": "c"})).emit("msg", "by session").await.unwrap();
         expect(&mut c, name, &["by session"]).await;
         for client in [&mut a, &mut b, &mut c] {
             client.send(&format!("1{name},")).await;
@@ -149,7 +149,7 @@ async fn acks_are_gathered_from_all_nodes() {
         let [mut a, mut b, mut c] = one_each(&nodes, name).await;
         let namespace = nodes[0].io().of(name);
 
-        let asked = spawn(namespace.timeout(PATIENCE).emit_with_ack("who", &()).answers());
+        let asked = spawn(namespace.timeout(PATIENCE).emit_with_ack("who", ()).answers());
         answer(&mut a, name, r#"["who"]"#, r#"["a"]"#).await;
         answer(&mut b, name, r#"["who"]"#, r#"["b"]"#).await;
         answer(&mut c, name, r#"["who"]"#, r#"["c"]"#).await;
@@ -157,13 +157,13 @@ async fn acks_are_gathered_from_all_nodes() {
         assert_eq!(sorted(&answers), [r#"["a"]"#, r#"["b"]"#, r#"["c"]"#]);
 
         let remote = &namespace.to("r2").fetch_sockets()[0];
-        let asked = spawn(remote.emit_with_ack("one", &1).answer::<Value>());
+        let asked = spawn(remote.emit_with_ack("one", 1).answer::<Value>());
         answer(&mut c, name, r#"["one",1]"#, r#"[{"n":1}]"#).await;
         assert_eq!(asked.await.unwrap().unwrap(), json!({"n": 1}));
 
         // One client never answers and another one leaves. The emit returns the answers of the
         // rest.
-        let asked = namespace.timeout(Duration::from_secs(5)).emit_with_ack("who", &());
+        let asked = namespace.timeout(Duration::from_secs(5)).emit_with_ack("who", ());
         let asked = spawn(asked.answers());
         answer(&mut b, name, r#"["who"]"#, r#"["b"]"#).await;
         c.text().await;
@@ -194,13 +194,13 @@ async fn sockets_of_other_nodes_are_fetched_moved_and_disconnected() {
         assert_eq!(namespace.local().fetch_sockets().len(), 1);
 
         namespace.except("r1").sockets_join("new").await.unwrap();
-        namespace.to("new").emit("msg", &"new").await.unwrap();
+        namespace.to("new").emit("msg", "new").await.unwrap();
         expect(&mut a, name, &["new"]).await;
         expect(&mut c, name, &["new"]).await;
         let remote = &namespace.to("r0").fetch_sockets()[0];
         remote.leave("new").await.unwrap();
-        remote.emit("msg", &"to one").await.unwrap();
-        namespace.to("new").emit("msg", &"left").await.unwrap();
+        remote.emit("msg", "to one").await.unwrap();
+        namespace.to("new").emit("msg", "left").await.unwrap();
         expect(&mut a, name, &["to one"]).await;
         expect(&mut c, name, &["left"]).await;
 
@@ -225,14 +225,14 @@ async fn every_method_of_operators_and_sockets_works_on_other_nodes() {
         let socket = namespace.sockets().remove(0);
         assert_eq!(socket.id().to_string(), c.id);
 
-        namespace.to("r0").send(&"sent").await.unwrap();
-        namespace.to("r0").compress(false).emit("msg", &"plain").await.unwrap();
-        socket.broadcast().emit("msg", &"others").await.unwrap();
-        socket.to("all").emit("msg", &"others in all").await.unwrap();
-        socket.within("r1").emit("msg", &"r1").await.unwrap();
-        socket.except("r1").emit("msg", &"others but r1").await.unwrap();
-        socket.local().emit("msg", &"nobody else here").await.unwrap();
-        socket.emit("msg", &"itself").await.unwrap();
+        namespace.to("r0").send("sent").await.unwrap();
+        namespace.to("r0").compress(false).emit("msg", "plain").await.unwrap();
+        socket.broadcast().emit("msg", "others").await.unwrap();
+        socket.to("all").emit("msg", "others in all").await.unwrap();
+        socket.within("r1").emit("msg", "r1").await.unwrap();
+        socket.except("r1").emit("msg", "others but r1").await.unwrap();
+        socket.local().emit("msg", "nobody else here").await.unwrap();
+        socket.emit("msg", "itself").await.unwrap();
         a.expect(&format!(r#"2{name},["message","sent"]"#)).await;
         expect(&mut a, name, &["plain", "others", "others in all", "others but r1"]).await;
         expect(&mut b, name, &["others", "others in all", "r1"]).await;
@@ -250,7 +250,7 @@ async fn every_method_of_operators_and_sockets_works_on_other_nodes() {
         remote.leave("x").await.unwrap();
         namespace.to("y").sockets_leave(["y", "r0"]).await.unwrap();
         assert_eq!(rooms(), ["all"]);
-        remote.itself().volatile().emit("msg", &"volatile").await.unwrap();
+        remote.itself().volatile().emit("msg", "volatile").await.unwrap();
         expect(&mut a, name, &["volatile"]).await;
 
         let mut ids: Vec<_> = namespace.all_sockets().iter().map(ToString::to_string).collect();
@@ -263,7 +263,7 @@ async fn every_method_of_operators_and_sockets_works_on_other_nodes() {
         assert_eq!(namespace.rooms(), [members("all", 3), members("r1", 1), members("r2", 1)]);
 
         // Without a timeout, the emit waits until the client has answered or left.
-        let asked = namespace.to("r1").timeout(Duration::MAX).emit_with_ack("who", &());
+        let asked = namespace.to("r1").timeout(Duration::MAX).emit_with_ack("who", ());
         let asked = spawn(asked.answers());
         b.text().await;
         remote.disconnect(true).await.unwrap();

@@ -43,7 +43,7 @@ async fn loop_of_emits_arrives() {
     let nodes = start_three(application).await;
     let (mut client, socket, sender) = connect(&nodes, "/direct").await;
     for n in 0..6000 {
-        sender.to(socket.id()).emit("row", &n);
+        sender.to(socket.id()).emit("row", n);
     }
     for n in 0..6000 {
         client.expect(&format!(r#"2/direct,["row",{n}]"#)).await;
@@ -56,7 +56,7 @@ async fn emit_reaches_a_socket_whose_join_the_sender_has_not_applied() {
     for name in NAMESPACES {
         let (mut client, socket, sender) = connect(&nodes, name).await;
         let joined = socket.join("job");
-        sender.to("job").direct().emit("started", &());
+        sender.to("job").direct().emit("started", ());
         expect_event(&mut client, name, "started").await;
         joined.await.unwrap();
     }
@@ -79,7 +79,7 @@ async fn later_changes_do_not_overtake_an_emit() {
         socket.join("game").await.unwrap();
 
         send_large();
-        sender.to("game").emit("last", &()).await.unwrap();
+        sender.to("game").emit("last", ()).await.unwrap();
         expect_large(&mut client).await;
         expect_event(&mut client, name, "last").await;
 
@@ -90,7 +90,7 @@ async fn later_changes_do_not_overtake_an_emit() {
         // If the join came first, the client would get these packets.
         send_large();
         sender.operator().sockets_join("game").await.unwrap();
-        sender.to("game").emit("joined", &()).await.unwrap();
+        sender.to("game").emit("joined", ()).await.unwrap();
         expect_event(&mut client, name, "joined").await;
 
         send_large();

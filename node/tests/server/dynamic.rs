@@ -48,7 +48,7 @@ async fn pattern_makes_a_namespace_for_each_name_that_it_matches() {
             .on_connect(async |socket: Socket| {
                 socket.emit("name", socket.namespace_name());
             })
-            .on("ping", async |ack: Ack| ack.send(&()).unwrap());
+            .on("ping", async |ack: Ack| ack.send(()).unwrap());
     })
     .await;
     let names = watch_new(node.io());
@@ -116,7 +116,7 @@ async fn concurrent_connects_create_one_namespace() {
             tokio::task::yield_now().await;
             true
         })
-        .on("ping", async |ack: Ack| ack.send(&()).unwrap());
+        .on("ping", async |ack: Ack| ack.send(()).unwrap());
     })
     .await;
     let names = watch_new(node.io());
@@ -136,7 +136,7 @@ async fn concurrent_connects_create_one_namespace() {
     }
     assert_eq!(*names.lock().unwrap(), ["/same"]);
     assert_eq!(node.io().of("/same").sockets().len(), COUNT);
-    node.io().of("/same").emit("all", &()).await.unwrap();
+    node.io().of("/same").emit("all", ()).await.unwrap();
     for client in &mut clients {
         client.expect(r#"2/same,["all"]"#).await;
     }
@@ -145,7 +145,7 @@ async fn concurrent_connects_create_one_namespace() {
 #[tokio::test]
 async fn children_are_removed_after_their_last_socket_and_can_return() {
     let node = start_tidy(|io: &Io| {
-        io.of("/static").on("ping", async |ack: Ack| ack.send(&()).unwrap());
+        io.of("/static").on("ping", async |ack: Ack| ack.send(()).unwrap());
         io.of_pattern("^/dynamic-").unwrap().with(async |socket: Socket| {
             match socket.auth::<Value>().unwrap()["out"].as_bool() {
                 Some(true) => Err(ConnectError::new("out")),
@@ -170,9 +170,9 @@ async fn children_are_removed_after_their_last_socket_and_can_return() {
         assert_eq!(names.lock().unwrap().len(), round);
         // A handle of the removed namespace reaches the sockets of a new one with the same name.
         let mut third = in_namespace(&node, "/dynamic-1").await;
-        namespace.emit("after", &round).await.unwrap();
+        namespace.emit("after", round).await.unwrap();
         third.expect(&format!(r#"2/dynamic-1,["after",{round}]"#)).await;
-        namespace.direct().emit("direct", &round).await.unwrap();
+        namespace.direct().emit("direct", round).await.unwrap();
         third.expect(&format!(r#"2/dynamic-1,["direct",{round}]"#)).await;
         drop(third);
         is_gone("/dynamic-1").await;
@@ -215,14 +215,14 @@ async fn parents_reach_all_their_children() {
         let parent = io.of_pattern("^/n[0-9]$").unwrap();
         parent.delivery(DeliveryMode::Direct).on_connect(async |socket: Socket| {
             socket.join(format!("room of {}", socket.namespace_name())).await.unwrap();
-            socket.emit("ready", &());
+            socket.emit("ready", ());
         });
         give.try_send(parent).unwrap();
         io.of("/other");
     })
     .await;
     let parent = parents.recv().await.unwrap();
-    parent.emit("nobody yet", &()).await.unwrap();
+    parent.emit("nobody yet", ()).await.unwrap();
     let mut clients = Vec::new();
     for name in ["/n1", "/n2", "/other"] {
         clients.push((name, in_namespace(&node, name).await));
@@ -233,11 +233,11 @@ async fn parents_reach_all_their_children() {
     let children: Vec<_> = parent.children();
     let names: Vec<_> = children.iter().map(NamespaceHandle::name).collect();
     assert_eq!(names, ["/n1", "/n2"]);
-    parent.emit("all", &1).await.unwrap();
-    parent.to("room of /n2").emit("two", &2).await.unwrap();
-    parent.except("room of /n2").emit("one", &1).await.unwrap();
-    parent.operator().local().volatile().compress(true).emit("local", &()).await.unwrap();
-    assert!(parent.emit("connect", &()).await.is_err());
+    parent.emit("all", 1).await.unwrap();
+    parent.to("room of /n2").emit("two", 2).await.unwrap();
+    parent.except("room of /n2").emit("one", 1).await.unwrap();
+    parent.operator().local().volatile().compress(true).emit("local", ()).await.unwrap();
+    assert!(parent.emit("connect", ()).await.is_err());
     let wanted: [&[&str]; 2] = [
         &[r#"["all",1]"#, r#"["one",1]"#, r#"["local"]"#],
         &[r#"["all",1]"#, r#"["two",2]"#, r#"["local"]"#],
@@ -248,7 +248,7 @@ async fn parents_reach_all_their_children() {
         }
     }
     // `/other` is not a child of the parent, so its client has received nothing before this event.
-    node.io().of("/other").emit("own", &()).await.unwrap();
+    node.io().of("/other").emit("own", ()).await.unwrap();
     clients[2].1.expect(r#"2/other,["own"]"#).await;
 }
 
@@ -268,7 +268,7 @@ async fn namespace_of_the_application_is_a_child_if_the_pattern_matches() {
     client.expect(r#"3/p-1,0["the parent's"]"#).await;
     client.send(r#"2/p-1,1["own"]"#).await;
     client.expect(r#"3/p-1,1["its own"]"#).await;
-    parent.emit("all", &()).await.unwrap();
+    parent.emit("all", ()).await.unwrap();
     client.expect(r#"2/p-1,["all"]"#).await;
 }
 
@@ -278,7 +278,7 @@ async fn one_dynamic_namespace_too_many_is_refused_and_the_connection_stays_open
     let node = start(|io: &Io| {
         let parent = io.of_pattern("^/d-").unwrap();
         parent.delivery(DeliveryMode::Direct);
-        parent.on("echo", async |Data(n): Data<usize>, ack: Ack| ack.send(&n).unwrap());
+        parent.on("echo", async |Data(n): Data<usize>, ack: Ack| ack.send(n).unwrap());
         io.of("/other");
     })
     .await;
@@ -385,7 +385,7 @@ async fn children_span_nodes_and_are_removed_on_each_node_separately() {
     let mut there = in_namespace(&second, "/d-1").await;
     let kept = first.io().of("/d-1");
     until("both to be known", async || (kept.fetch_sockets().len() == 2).then_some(())).await;
-    kept.emit("both", &()).await.unwrap();
+    kept.emit("both", ()).await.unwrap();
     for client in [&mut here, &mut there] {
         client.expect(r#"2/d-1,["both"]"#).await;
     }
@@ -393,10 +393,10 @@ async fn children_span_nodes_and_are_removed_on_each_node_separately() {
     until("the end", async || (!first.io().has_namespace("/d-1")).then_some(())).await;
     assert!(second.io().has_namespace("/d-1"));
 
-    kept.emit("kept", &1).await.unwrap();
+    kept.emit("kept", 1).await.unwrap();
     there.expect(r#"2/d-1,["kept",1]"#).await;
     // The first node has no socket in the namespace, but it still collects the answers.
-    for asked in [kept.emit_with_ack("ask", &()), first.io().of("/d-1").emit_with_ack("ask", &())] {
+    for asked in [kept.emit_with_ack("ask", ()), first.io().of("/d-1").emit_with_ack("ask", ())] {
         let question = there.text().await;
         let id = question.strip_prefix("2/d-1,").unwrap().strip_suffix(r#"["ask"]"#).unwrap();
         there.send(&format!("3/d-1,{id}[7]")).await;

@@ -81,7 +81,7 @@ async fn first_answer_counts_even_if_an_earlier_handler_answers_later() {
                 }
             })
             .on("event", async |ack: Ack| ack.send("at once").unwrap())
-            .on("ping", async |ack: Ack| ack.send(&()).unwrap());
+            .on("ping", async |ack: Ack| ack.send(()).unwrap());
     })
     .await;
     let mut client = node.connect().await;
@@ -136,9 +136,9 @@ async fn once_handler_runs_once_and_removed_handlers_never() {
                 namespace.off("shared");
                 socket.off("event");
                 assert!(socket.listeners("event").is_empty());
-                ack.send(&()).unwrap();
+                ack.send(()).unwrap();
             })
-            .on("ping", async |ack: Ack| ack.send(&()).unwrap());
+            .on("ping", async |ack: Ack| ack.send(()).unwrap());
     })
     .await;
     let mut client = node.connect().await;
@@ -188,7 +188,7 @@ async fn adding_or_removing_a_handler_in_a_handler_affects_the_next_event() {
                 socket.on("event", noting(&theirs, "old"));
                 ready(())
             })
-            .on("ping", async |ack: Ack| ack.send(&()).unwrap());
+            .on("ping", async |ack: Ack| ack.send(()).unwrap());
     })
     .await;
     let mut client = node.connect().await;
@@ -278,7 +278,7 @@ async fn all_handlers_of_a_server_side_event_run_and_the_first_answer_counts() {
     .await;
     let io = nodes[0].io();
     let answers = until("the nodes to know each other", async || {
-        let asked = io.server_side_emit_with_ack("who", &()).timeout(PATIENCE / 10);
+        let asked = io.server_side_emit_with_ack("who", ()).timeout(PATIENCE / 10);
         asked.await.ok().filter(|answers| answers.len() == 2)
     })
     .await;

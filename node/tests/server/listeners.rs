@@ -99,7 +99,7 @@ async fn error_of_a_catch_all_listener_is_no_answer() {
                 tokio::task::yield_now().await;
                 ack.send("answer").unwrap();
             })
-            .on("ping", async |ack: Ack| ack.send(&()).unwrap());
+            .on("ping", async |ack: Ack| ack.send(()).unwrap());
     })
     .await;
     let mut client = node.connect().await;
@@ -119,7 +119,7 @@ async fn outgoing_listeners_get_every_packet_from_any_emitter() {
                     let notes = theirs.clone();
                     move |socket: Socket| {
                         socket.set_extension(vec![socket.on_any_outgoing(noting(&notes, "heard"))]);
-                        socket.emit("early", &());
+                        socket.emit("early", ());
                         async { Ok(()) }
                     }
                 })
@@ -133,7 +133,7 @@ async fn outgoing_listeners_get_every_packet_from_any_emitter() {
                     let all = socket.extension::<Vec<ListenerId>>().unwrap();
                     all.iter().for_each(|listener| socket.remove_listener(*listener));
                     assert!(!socket.has_catch_all_listeners());
-                    ack.send(&()).unwrap();
+                    ack.send(()).unwrap();
                 });
         })
         .await;
@@ -142,11 +142,11 @@ async fn outgoing_listeners_get_every_packet_from_any_emitter() {
         client.ask("/n", "").await;
         client.expect(r#"2/n,["early"]"#).await;
         client.accepted().await;
-        namespace.emit("all", &1).await.unwrap();
-        namespace.to(client.id.clone()).emit("one", &(1, "2")).await.unwrap();
-        namespace.to("nobody").emit("nobody", &()).await.unwrap();
-        namespace.volatile().emit("volatile", &()).await.unwrap();
-        drop(namespace.emit_with_ack("asked", &7));
+        namespace.emit("all", 1).await.unwrap();
+        namespace.to(client.id.clone()).emit("one", (1, "2")).await.unwrap();
+        namespace.to("nobody").emit("nobody", ()).await.unwrap();
+        namespace.volatile().emit("volatile", ()).await.unwrap();
+        drop(namespace.emit_with_ack("asked", 7));
         assert_eq!(
             noted(&notes, 5).await,
             [
@@ -159,12 +159,12 @@ async fn outgoing_listeners_get_every_packet_from_any_emitter() {
         );
         client.send(r#"2/n,0["more"]"#).await;
         until("the answer", async || client.text().await.starts_with("3/n,0").then_some(())).await;
-        namespace.emit("three", &()).await.unwrap();
+        namespace.emit("three", ()).await.unwrap();
         assert_eq!(noted(&notes, 7).await[5..], ["heard three ", "last three "]);
         client.send(r#"2/n,1["none"]"#).await;
         client.expect(r#"2/n,["three"]"#).await;
         client.expect("3/n,1[]").await;
-        namespace.emit("silent", &()).await.unwrap();
+        namespace.emit("silent", ()).await.unwrap();
         client.expect(r#"2/n,["silent"]"#).await;
         assert_eq!(noted(&notes, 7).await.len(), 7);
     }
@@ -177,12 +177,12 @@ async fn outgoing_listener_that_panics_affects_no_other() {
             .on_connect(async |socket: Socket| {
                 socket.on_any_outgoing(async || panic!("as the test wants"));
             })
-            .on("ping", async |ack: Ack| ack.send(&()).unwrap());
+            .on("ping", async |ack: Ack| ack.send(()).unwrap());
     })
     .await;
     let mut client = node.connect().await;
     let mut other = node.connect().await;
-    node.io().emit("msg", &1).await.unwrap();
+    node.io().emit("msg", 1).await.unwrap();
     for client in [&mut client, &mut other] {
         client.expect(r#"2["msg",1]"#).await;
         assert!(client.so_far().await.is_empty());
@@ -224,7 +224,7 @@ async fn event_middleware_accepts_or_refuses_events() {
                 note(&errors, format!("{error} {}", error.data.clone().unwrap_or_default()));
                 async {}
             })
-            .on("double", async |Data(n): Data<i64>, ack: Ack| ack.send(&(2 * n)).unwrap())
+            .on("double", async |Data(n): Data<i64>, ack: Ack| ack.send((2 * n)).unwrap())
             .on("panic", async || panic!("it was not let through"));
     })
     .await;
@@ -314,7 +314,7 @@ async fn invalid_packet_runs_error_handlers_and_closes_the_connection() {
 #[tokio::test]
 async fn reserved_names_are_refused_and_nothing_is_sent() {
     let node = start(|io: &Io| {
-        io.of("/").on("ping", async |ack: Ack| ack.send(&()).unwrap());
+        io.of("/").on("ping", async |ack: Ack| ack.send(()).unwrap());
     })
     .await;
     let mut client = node.connect().await;
@@ -330,20 +330,20 @@ async fn reserved_names_are_refused_and_nothing_is_sent() {
     for name in names {
         let forwarded = flotilla::socketio::to_payload(Some(name), &1).unwrap();
         for refused in [
-            node.io().emit(name, &1).await,
-            node.io().to("a").emit(name, &1).await,
-            socket.emit(name, &1).await,
+            node.io().emit(name, 1).await,
+            node.io().to("a").emit(name, 1).await,
+            socket.emit(name, 1).await,
             socket.broadcast().emit_payload(forwarded.clone()).await,
             socket.emit_payload(forwarded).await,
         ] {
             assert!(matches!(refused, Err(EmitError::Reserved)), "{name}: {refused:?}");
         }
-        assert!(node.io().emit_with_ack(name, &()).await.is_err());
+        assert!(node.io().emit_with_ack(name, ()).await.is_err());
     }
     for name in ["connect", "connection", "new_namespace"] {
-        let refused = node.io().server_side_emit(name, &1);
+        let refused = node.io().server_side_emit(name, 1);
         assert!(matches!(refused, Err(EmitError::Reserved)), "{name}: {refused:?}");
-        assert!(node.io().server_side_emit_with_ack(name, &1).await.is_err());
+        assert!(node.io().server_side_emit_with_ack(name, 1).await.is_err());
     }
     assert!(client.so_far().await.is_empty());
 }
@@ -358,14 +358,14 @@ async fn send_is_an_event_named_message() {
     .await;
     let mut client = node.connect().await;
     let socket = node.io().of("/").sockets().remove(0);
-    node.io().send(&1).await.unwrap();
-    node.io().of("/").send(&(2, 2)).await.unwrap();
-    node.io().compress(false).send(&3).await.unwrap();
-    socket.send(&"4").await.unwrap();
-    socket.compress(true).send(&5).await.unwrap();
-    socket.volatile().send(&6).await.unwrap();
-    socket.broadcast().send(&"not to itself").await.unwrap();
-    socket.local().send(&"not to itself").await.unwrap();
+    node.io().send(1).await.unwrap();
+    node.io().of("/").send((2, 2)).await.unwrap();
+    node.io().compress(false).send(3).await.unwrap();
+    socket.send("4").await.unwrap();
+    socket.compress(true).send(5).await.unwrap();
+    socket.volatile().send(6).await.unwrap();
+    socket.broadcast().send("not to itself").await.unwrap();
+    socket.local().send("not to itself").await.unwrap();
     for wanted in ["1", "2,2", "3", r#""4""#, "5", "6"] {
         client.expect(&format!(r#"2["message",{wanted}]"#)).await;
     }

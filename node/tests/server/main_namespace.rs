@@ -21,7 +21,7 @@ async fn main_namespace_exists_whatever_the_application_registers() {
         let mut client = node.connect().await;
         client.ask("/nowhere", "").await;
         client.expect(r#"4/nowhere,{"message":"Invalid namespace"}"#).await;
-        node.io().emit("news", &1).await.unwrap();
+        node.io().emit("news", 1).await.unwrap();
         client.expect(r#"2["news",1]"#).await;
     }
 }

@@ -29,15 +29,15 @@ fn application(io: &Io) {
             })
             .on_connect(async |socket: Socket| {
                 let note = socket.extension::<Note>().map_or("skipped", |note| note.0);
-                socket.itself().volatile().emit("state", &(socket.recovered(), note));
+                socket.itself().volatile().emit("state", (socket.recovered(), note));
             })
             .on("join", async |socket: Socket, Data(room): Data<String>, ack: Ack| {
                 socket.join(room).await.unwrap();
-                ack.send(&()).unwrap();
+                ack.send(()).unwrap();
             })
             .on("to", async |socket: Socket, Data((room, n)): Data<(String, u32)>, ack: Ack| {
-                socket.namespace().to(room).emit("n", &n).await.unwrap();
-                ack.send(&()).unwrap();
+                socket.namespace().to(room).emit("n", n).await.unwrap();
+                ack.send(()).unwrap();
             })
             .on("tick", async |socket: Socket, Data(text): Data<String>| {
                 socket.itself().volatile().emit("tick", &text);
@@ -46,11 +46,11 @@ fn application(io: &Io) {
                 "note",
                 async |socket: Socket, Data((key, value)): Data<(String, Value)>, ack: Ack| {
                     socket.update_data(|data| data.insert(key, value));
-                    ack.send(&()).unwrap();
+                    ack.send(()).unwrap();
                 },
             )
             .on("data", async |socket: Socket, ack: Ack| {
-                ack.send(&(&*socket.data(),)).unwrap();
+                ack.send((&*socket.data(),)).unwrap();
             })
             .on("watch", async |socket: Socket, ack: Ack| {
                 socket.on_any_outgoing(async |socket: Socket, EventName(name): EventName| {
@@ -58,11 +58,11 @@ fn application(io: &Io) {
                         socket.itself().volatile().emit("seen", &name);
                     }
                 });
-                ack.send(&()).unwrap();
+                ack.send(()).unwrap();
             })
             .on("kick", async |socket: Socket, Data(room): Data<String>, ack: Ack| {
                 socket.namespace().to(room).disconnect_sockets(false).await.unwrap();
-                ack.send(&()).unwrap();
+                ack.send(()).unwrap();
             });
     }
 }

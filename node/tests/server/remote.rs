@@ -59,7 +59,7 @@ async fn data_is_a_json_object_of_the_socket() {
                 data.insert("level".to_owned(), 7.into());
                 data.len()
             });
-            ack.send(&level).unwrap();
+            ack.send(level).unwrap();
         });
     })
     .await;
@@ -78,7 +78,7 @@ async fn remote_sockets_of_this_node_have_details_at_once() {
         io.of("/").on_connect(async |socket: Socket| {
             socket.update_data(|data| data.insert("n".to_owned(), json!([1, {"a": null}])));
             socket.join("r").await.unwrap();
-            socket.emit("ready", &());
+            socket.emit("ready", ());
         });
     })
     .await;
@@ -93,10 +93,10 @@ async fn remote_sockets_of_this_node_have_details_at_once() {
     assert_eq!(details.handshake.auth, json!({}));
     assert!(node.io().to("nobody").fetch_details().await.is_complete);
 
-    let asked = remote.timeout(Duration::from_millis(30)).emit_with_ack("late", &());
+    let asked = remote.timeout(Duration::from_millis(30)).emit_with_ack("late", ());
     assert!(client.text().await.ends_with(r#"["late"]"#));
     asked.answer::<Value>().await.unwrap_err();
-    remote.itself().volatile().emit("now", &()).await.unwrap();
+    remote.itself().volatile().emit("now", ()).await.unwrap();
     client.expect(r#"2["now"]"#).await;
 }
 

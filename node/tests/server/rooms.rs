@@ -17,13 +17,13 @@ async fn start_both() -> TestNode {
             namespace
                 .on("join", async |socket: Socket, Data(rooms): Data<Vec<String>>, ack: Ack| {
                     socket.join(rooms).await.unwrap();
-                    ack.send(&()).unwrap();
+                    ack.send(()).unwrap();
                 })
                 .on("others", async |socket: Socket, ack: Ack| {
-                    socket.broadcast().emit("msg", &"others").await.unwrap();
-                    socket.to("a").emit("msg", &"others in a").await.unwrap();
-                    socket.except("b").emit("msg", &"others not in b").await.unwrap();
-                    ack.send(&()).unwrap();
+                    socket.broadcast().emit("msg", "others").await.unwrap();
+                    socket.to("a").emit("msg", "others in a").await.unwrap();
+                    socket.except("b").emit("msg", "others not in b").await.unwrap();
+                    ack.send(()).unwrap();
                 });
         }
     })
@@ -45,7 +45,7 @@ async fn three(node: &TestNode, namespace: &str) -> [Client; 3] {
 
 /// Checks that each client has received exactly the wanted events since the last call.
 async fn expect(clients: &mut [Client; 3], namespace: &NamespaceHandle, wanted: [&[&str]; 3]) {
-    namespace.emit("end", &()).await.unwrap();
+    namespace.emit("end", ()).await.unwrap();
     let name = namespace.name();
     for (client, wanted) in clients.iter_mut().zip(wanted) {
         for text in wanted {
@@ -62,16 +62,16 @@ async fn operators_select_the_sockets() {
         let namespace = node.io().of(name);
         let mut clients = three(&node, name).await;
         let [first, second, third] = clients.each_ref().map(|client| client.id.clone());
-        namespace.to("a").emit("msg", &"a").await.unwrap();
-        namespace.to("a").within("b").emit("msg", &"a or b").await.unwrap();
-        namespace.to("a").except("b").emit("msg", &"a not b").await.unwrap();
-        namespace.except(["a", "b"]).emit("msg", &"neither").await.unwrap();
-        namespace.to(third.clone()).emit("msg", &"third").await.unwrap();
-        namespace.to([first.clone(), second]).except(first).emit("msg", &"second").await.unwrap();
-        namespace.local().to("b").emit("msg", &"local b").await.unwrap();
-        namespace.direct().to("b").emit("msg", &"direct b").await.unwrap();
-        namespace.volatile().to("b").emit("msg", &"volatile b").await.unwrap();
-        namespace.to("nobody").emit("msg", &"nobody").await.unwrap();
+        namespace.to("a").emit("msg", "a").await.unwrap();
+        namespace.to("a").within("b").emit("msg", "a or b").await.unwrap();
+        namespace.to("a").except("b").emit("msg", "a not b").await.unwrap();
+        namespace.except(["a", "b"]).emit("msg", "neither").await.unwrap();
+        namespace.to(third.clone()).emit("msg", "third").await.unwrap();
+        namespace.to([first.clone(), second]).except(first).emit("msg", "second").await.unwrap();
+        namespace.local().to("b").emit("msg", "local b").await.unwrap();
+        namespace.direct().to("b").emit("msg", "direct b").await.unwrap();
+        namespace.volatile().to("b").emit("msg", "volatile b").await.unwrap();
+        namespace.to("nobody").emit("msg", "nobody").await.unwrap();
         let wanted: [&[&str]; 3] = [
             &["a", "a or b", "a not b"],
             &["a", "a or b", "second", "local b", "direct b", "volatile b"],
@@ -107,11 +107,11 @@ async fn sessions_are_matched_strictly() {
             session.update(move |session| session.clone_from(&object)).await.unwrap();
             assert_eq!(*session.get(), *user.as_object().unwrap());
         }
-        namespace.session(json!({"n": 1})).emit("msg", &"number").await.unwrap();
-        namespace.session(json!({"n": "1"})).emit("msg", &"text").await.unwrap();
-        namespace.session(json!({"n": 1, "ok": false})).emit("msg", &"none").await.unwrap();
-        namespace.session(json!({})).emit("msg", &"none").await.unwrap_err();
-        namespace.to("b").session(json!({"n": 1})).emit("msg", &"none").await.unwrap();
+        namespace.session(json!({"n": 1})).emit("msg", "number").await.unwrap();
+        namespace.session(json!({"n": "1"})).emit("msg", "text").await.unwrap();
+        namespace.session(json!({"n": 1, "ok": false})).emit("msg", "none").await.unwrap();
+        namespace.session(json!({})).emit("msg", "none").await.unwrap_err();
+        namespace.to("b").session(json!({"n": 1})).emit("msg", "none").await.unwrap();
         let wanted: [&[&str]; 3] = [&["number"], &["text"], &[]];
         expect(&mut clients, &namespace, wanted).await;
     }
@@ -124,7 +124,7 @@ async fn invalid_session_filter_selects_no_socket() {
     let mut clients = three(&node, "/replicated").await;
     let wrong = || namespace.session(json!({"a": {"b": 1}}));
     for refused in [
-        wrong().emit("msg", &"x").await,
+        wrong().emit("msg", "x").await,
         wrong().disconnect_sockets(true).await,
         wrong().sockets_join("x").await,
         wrong().sockets_leave("a").await,
@@ -144,9 +144,9 @@ async fn sockets_are_fetched_moved_and_disconnected() {
         namespace.to("a").sockets_join(["x", "y"]).await.unwrap();
         namespace.to("b").sockets_leave("x").await.unwrap();
         namespace.local().to("b").sockets_join("z").await.unwrap();
-        namespace.to("x").emit("msg", &"x").await.unwrap();
-        namespace.to("y").emit("msg", &"y").await.unwrap();
-        namespace.to("z").emit("msg", &"z").await.unwrap();
+        namespace.to("x").emit("msg", "x").await.unwrap();
+        namespace.to("y").emit("msg", "y").await.unwrap();
+        namespace.to("z").emit("msg", "z").await.unwrap();
         expect(&mut clients, &namespace, [&["x", "y"], &["y", "z"], &[]]).await;
 
         let [remote] = &namespace.to("b").fetch_sockets()[..] else { panic!("one is in b") };
@@ -156,8 +156,8 @@ async fn sockets_are_fetched_moved_and_disconnected() {
         assert_eq!(rooms, ["a", "b", "y", "z"]);
         remote.leave("b").await.unwrap();
         remote.join("c").await.unwrap();
-        remote.emit("msg", &"remote").await.unwrap();
-        let asked = remote.emit_with_ack("who", &());
+        remote.emit("msg", "remote").await.unwrap();
+        let asked = remote.emit_with_ack("who", ());
         clients[1].expect(&format!(r#"2{name},["msg","remote"]"#)).await;
         let question = clients[1].text().await;
         let id = question.strip_prefix(&format!("2{name},")).unwrap();
@@ -254,9 +254,9 @@ async fn calls_for_one_socket_spare_other_members_of_the_room_of_its_id() {
         assert_eq!(target.itself().all_sockets(), [target.id()]);
         let remote = target.itself().fetch_sockets().pop().unwrap();
 
-        target.emit("msg", &"own").await.unwrap();
-        remote.emit("msg", &"remote").await.unwrap();
-        namespace.to(target.id()).except("flotilla:by-id").emit("msg", &"room").await.unwrap();
+        target.emit("msg", "own").await.unwrap();
+        remote.emit("msg", "remote").await.unwrap();
+        namespace.to(target.id()).except("flotilla:by-id").emit("msg", "room").await.unwrap();
         expect(&mut clients, &namespace, [&["own", "remote", "room"], &["room"], &[]]).await;
 
         remote.join("x").await.unwrap();

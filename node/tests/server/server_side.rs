@@ -22,7 +22,7 @@ async fn nodes_known(nodes: &[TestNode], count: usize) {
         until("the nodes to know each other", async || {
             // A node asks only the nodes that it knows, so it must get an answer from each other
             // node.
-            let asked = io.server_side_emit_with_ack("who", &());
+            let asked = io.server_side_emit_with_ack("who", ());
             asked.await.is_ok_and(|answers| answers.len() == count - 1).then_some(())
         })
         .await;
@@ -56,7 +56,7 @@ async fn server_side_events_reach_all_other_nodes_in_each_senders_order() {
     nodes_known(&nodes, 3).await;
     for n in 0..COUNT {
         for node in &nodes {
-            node.io().server_side_emit("count", &n).unwrap();
+            node.io().server_side_emit("count", n).unwrap();
         }
     }
     for heard in &heard {
@@ -101,7 +101,7 @@ async fn each_other_node_answers_once_or_makes_the_answers_partial() {
 
     let bytes = Binary(vec![0, 255, 7].into());
     let other = io.of("/other");
-    let answers = other.server_side_emit_with_ack("double", &(21, &bytes)).await.unwrap();
+    let answers = other.server_side_emit_with_ack("double", (21, &bytes)).await.unwrap();
     assert_eq!(answers.len(), 2);
     for answer in &answers {
         let answer: (i64, Binary) = flotilla::socketio::from_ack(answer).unwrap();
@@ -113,7 +113,7 @@ async fn each_other_node_answers_once_or_makes_the_answers_partial() {
         event.answer("second").unwrap();
     });
     for (event, count) in [("some", 1), ("ignored", 0), ("panic", 0), ("unknown", 0)] {
-        let asked = io.server_side_emit_with_ack(event, &()).timeout(PATIENCE);
+        let asked = io.server_side_emit_with_ack(event, ()).timeout(PATIENCE);
         let before = Instant::now();
         match asked.await {
             Err(AckError::Partial { answers }) => assert_eq!(answers.len(), count, "{event}"),
@@ -121,14 +121,14 @@ async fn each_other_node_answers_once_or_makes_the_answers_partial() {
         }
         assert!(before.elapsed() < PATIENCE);
     }
-    let asked = io.of("/nowhere else").server_side_emit_with_ack("some", &()).timeout(PATIENCE);
+    let asked = io.of("/nowhere else").server_side_emit_with_ack("some", ()).timeout(PATIENCE);
     assert!(matches!(asked.await, Err(AckError::Partial { answers }) if answers.is_empty()));
 
     // If a node takes too long, the emit ends after its timeout.
     nodes[1].io().of("/").on_server_event("never", async |event: ServerEvent| {
         event.answer("at least me").unwrap();
     });
-    let asked = io.server_side_emit_with_ack("never", &()).timeout(Duration::from_secs(3));
+    let asked = io.server_side_emit_with_ack("never", ()).timeout(Duration::from_secs(3));
     match asked.await {
         Err(AckError::Partial { answers }) => {
             assert_eq!(answers.len(), 1);
@@ -138,7 +138,7 @@ async fn each_other_node_answers_once_or_makes_the_answers_partial() {
     }
     // The handler can be removed.
     nodes[1].io().of("/").off_server_event("some");
-    let asked = io.server_side_emit_with_ack("some", &()).timeout(PATIENCE);
+    let asked = io.server_side_emit_with_ack("some", ()).timeout(PATIENCE);
     assert!(matches!(asked.await, Err(AckError::Partial { answers }) if answers.is_empty()));
 }
 
@@ -148,10 +148,10 @@ async fn server_side_emit_on_a_single_node_reaches_no_node() {
         io.of("/").on_server_event("own", async |_event: ServerEvent| panic!("it is its own"));
     })
     .await;
-    node.io().server_side_emit("own", &1).unwrap();
-    let answers = node.io().server_side_emit_with_ack("own", &1).await.unwrap();
+    node.io().server_side_emit("own", 1).unwrap();
+    let answers = node.io().server_side_emit_with_ack("own", 1).await.unwrap();
     assert!(answers.is_empty());
-    let refused = node.io().server_side_emit("connection", &());
+    let refused = node.io().server_side_emit("connection", ());
     assert!(matches!(refused, Err(EmitError::Reserved)));
 }
 
@@ -180,7 +180,7 @@ fn with_data(io: &Io) {
         let auth: Value = socket.auth().unwrap();
         socket.update_data(|data| data.insert("n".to_owned(), auth["n"].clone()));
         socket.join("all").await.unwrap();
-        socket.emit("ready", &());
+        socket.emit("ready", ());
     });
 }
 
@@ -210,7 +210,7 @@ async fn details_come_from_the_owners_and_are_partial_if_one_is_missing() {
     // A remote socket has the same methods as an operator.
     let there = namespace.to(ids[2].clone()).fetch_sockets().remove(0);
     assert_eq!(there.node, namespace.to(ids[2].clone()).fetch_sockets()[0].node);
-    let asked = there.timeout(PATIENCE).emit_with_ack("sum", &(1, 2));
+    let asked = there.timeout(PATIENCE).emit_with_ack("sum", (1, 2));
     let question = clients[2].text().await;
     let id = question.strip_prefix("2/n,").unwrap().strip_suffix(r#"["sum",1,2]"#).unwrap();
     clients[2].send(&format!("3/n,{id}[3]")).await;

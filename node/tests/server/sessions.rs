@@ -21,26 +21,26 @@ fn application(io: &Io) {
     for namespace in [io.of("/"), io.of("/other"), kept] {
         namespace
             .on("get", async |session: Session, ack: Ack| ack.send(&*session.get()).unwrap())
-            .on("id", async |session: Session, ack: Ack| ack.send(&session.id()).unwrap())
-            .on("token", async |session: Session, ack: Ack| ack.send(&session.token()).unwrap())
+            .on("id", async |session: Session, ack: Ack| ack.send(session.id()).unwrap())
+            .on("token", async |session: Session, ack: Ack| ack.send(session.token()).unwrap())
             .on(
                 "set",
                 async |session: Session, Data((key, value)): Data<(String, Value)>, ack: Ack| {
                     let set = session.update(move |session| {
                         session.insert(key.clone(), value.clone());
                     });
-                    ack.send(&set.await.map_err(SessionError::as_str)).unwrap();
+                    ack.send(set.await.map_err(SessionError::as_str)).unwrap();
                 },
             )
             .on("destroy", async |session: Session, ack: Ack| {
-                ack.send(&session.destroy().await.map_err(SessionError::as_str)).unwrap();
+                ack.send(session.destroy().await.map_err(SessionError::as_str)).unwrap();
             })
             .on("regenerate", async |session: Session, ack: Ack| {
                 let regenerated = session.regenerate().await;
-                ack.send(&regenerated.map(|session| session.token()).map_err(SessionError::as_str))
+                ack.send(regenerated.map(|session| session.token()).map_err(SessionError::as_str))
                     .unwrap();
             })
-            .on("ping", async |ack: Ack| ack.send(&()).unwrap());
+            .on("ping", async |ack: Ack| ack.send(()).unwrap());
     }
 }
 
@@ -336,7 +336,7 @@ async fn destroyed_session_is_empty_and_takes_no_writes() {
     for client in [&mut ann, &mut twin] {
         assert_eq!(client.call(&json!(["set", "name", "eve"])).await, json!({"Err": "Over"}));
     }
-    nodes[2].io().of("/").session(json!({"name": "ann"})).emit("msg", &1).await.unwrap();
+    nodes[2].io().of("/").session(json!({"name": "ann"})).emit("msg", 1).await.unwrap();
     assert_eq!(ann.so_far().await, [""; 0]);
     // Connecting to another namespace does not restore the destroyed session.
     ann.connect("/other", "").await;
@@ -431,7 +431,7 @@ async fn filtered_packets_reach_disconnected_clients_after_recovery() {
 
     let kept = nodes[1].io().of("/kept");
     let tell = async |name: &str, n: u32| {
-        kept.session(json!({"name": name})).emit("n", &n).await.unwrap();
+        kept.session(json!({"name": name})).emit("n", n).await.unwrap();
     };
     tell("ann", 1).await;
     tell("bob", 2).await;

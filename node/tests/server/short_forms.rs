@@ -26,7 +26,7 @@ async fn handler_may_return_the_outcome_of_its_last_call() {
             // Nothing but the default decides the type of these results.
             .on("never", async || std::future::pending().await)
             .on("never either", |_socket: Socket| std::future::pending())
-            .on("ping", async |ack: Ack| ack.send(&()));
+            .on("ping", async |ack: Ack| ack.send(()));
     })
     .await;
     let mut client = node.connect().await;
@@ -60,7 +60,7 @@ async fn error_of_a_handler_is_the_ack_unless_there_is_another() {
                 ack.send("left")
             })
             .on_connect(async || Err::<(), _>("nobody waits for an answer"))
-            .on("ping", async |ack: Ack| ack.send(&()));
+            .on("ping", async |ack: Ack| ack.send(()));
     })
     .await;
     let mut client = node.connect().await;
@@ -127,6 +127,7 @@ async fn clients_cannot_flood_the_log_with_errors_of_handlers() {
 }
 
 #[tokio::test]
+#[expect(clippy::needless_borrows_for_generic_args, reason = "the references are under test")]
 async fn emits_take_values_and_references() {
     let node = start(|io: &Io| {
         io.of("/").on("all", async |socket: Socket, io: Io| {

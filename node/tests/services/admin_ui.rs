@@ -16,7 +16,7 @@ const PASSWORD: &str = r#"{"username":"admin","password":"correct horse"}"#;
 fn application(io: &Io) {
     io.of("/").on("join", async |socket: Socket, Data(room): Data<String>| {
         socket.join(room).await.unwrap();
-        socket.emit("joined", &1);
+        socket.emit("joined", 1);
     });
 }
 

@@ -13,9 +13,9 @@ use crate::common::{TestNode, start_full, until};
 
 fn application(io: &Io) {
     let set = async |session: Session, Data(user): Data<Value>, ack: Ack| {
-        ack.send(&session.set("user", user).await.map_err(SessionError::as_str)).unwrap();
+        ack.send(session.set("user", user).await.map_err(SessionError::as_str)).unwrap();
     };
-    io.of("/").on("set", set).on("ping", async |ack: Ack| ack.send(&()).unwrap());
+    io.of("/").on("set", set).on("ping", async |ack: Ack| ack.send(()).unwrap());
 }
 
 async fn call(node: &TestNode, name: &str, body: Value) -> (u16, Value) {
@@ -36,7 +36,7 @@ async fn one_filter_reaches_the_same_clients_from_http_and_from_rust() {
 
     let emit = json!({"to": {"session": {"user": "7"}}, "event": "http"});
     assert_eq!(call(&node, "emit", emit).await, (200, json!({})));
-    node.io().of("/").session(json!({"user": "7"})).emit("rust", &()).await.unwrap();
+    node.io().of("/").session(json!({"user": "7"})).emit("rust", ()).await.unwrap();
     assert_eq!(text.so_far().await, [r#"2["http"]"#, r#"2["rust"]"#]);
     assert_eq!(number.so_far().await, [r#"2["http"]"#, r#"2["rust"]"#], "7 is the same user");
 

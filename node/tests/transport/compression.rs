@@ -33,7 +33,7 @@ async fn poll(roamer: &Roamer, node: SocketAddr) -> (bool, String) {
 #[tokio::test]
 async fn poll_is_compressed_unless_all_its_packets_opt_out() {
     let node = start(|io: &Io| {
-        io.of("/").on("ping", async |ack: Ack| ack.send(&()).unwrap());
+        io.of("/").on("ping", async |ack: Ack| ack.send(()).unwrap());
     })
     .await;
     let address = address(&node);
@@ -49,7 +49,7 @@ async fn poll_is_compressed_unless_all_its_packets_opt_out() {
         // A short packet without `compress(false)` is enough to compress the whole response.
         if wishes.is_empty() {
             io.compress(false).emit("long", &text).await.unwrap();
-            io.emit("short", &()).await.unwrap();
+            io.emit("short", ()).await.unwrap();
         }
         let wanted = wishes.is_empty() || wishes.contains(&true);
         let (is_compressed, body) = poll(&roamer, address).await;
@@ -80,7 +80,7 @@ async fn opting_out_of_compression_applies_on_other_nodes() {
     .await;
     for compress in [false, true] {
         for operator in [sender.io().operator(), sender.io().direct()] {
-            operator.compress(compress).emit("long", &long()).await.unwrap();
+            operator.compress(compress).emit("long", long()).await.unwrap();
             let (is_compressed, _) = poll(&roamer, address(entry)).await;
             assert_eq!(is_compressed, compress);
         }

@@ -49,7 +49,7 @@ pub(crate) async fn serve(
 async fn application_can_take_more_than_100_header_fields() {
     let node = start(|io: &Io| {
         io.of("/").on("where am I", async |socket: Socket, ack: Ack| {
-            ack.send(&socket.handshake().address.ip()).unwrap();
+            ack.send(socket.handshake().address.ip()).unwrap();
         });
     })
     .await;

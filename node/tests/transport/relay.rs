@@ -115,7 +115,7 @@ fn application(io: &Io, ends: &Ends) {
             socket.emit_payload(args.into_event("echo"));
         })
         .on("kick", async |socket: Socket| {
-            socket.emit("last", &());
+            socket.emit("last", ());
             socket.disconnect(true);
         })
         .on("flood", async |socket: Socket, Data(count): Data<u32>| {

@@ -62,7 +62,7 @@ impl Subscriber {
 /// encodes.
 async fn encodes(api: &Api, data: i32, subscribers: &mut [Subscriber]) -> u64 {
     let before = metrics::ENCODES.total();
-    api.handle("a").emit("b", &data).await.unwrap();
+    api.handle("a").emit("b", data).await.unwrap();
     for subscriber in subscribers {
         subscriber.expect(data).await;
     }
@@ -77,7 +77,7 @@ async fn each_name_on_the_wire_is_encoded_once_on_each_node() {
         let api = Api::new(io);
         let settle = async |session: Session, ()| Ok(session.touch().await?);
         api.register("a", Exports::new().function("settle", [""; 0], settle)).unwrap();
-        io.of("/").on("ping", async |ack: Ack| ack.send(&()).unwrap());
+        io.of("/").on("ping", async |ack: Ack| ack.send(()).unwrap());
         apis.lock().unwrap().push(api);
     })
     .await;

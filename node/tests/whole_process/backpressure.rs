@@ -31,10 +31,10 @@ async fn start(policy: OutboxPolicy, max_packets: usize) -> (TestNode, mpsc::Rec
             .on("burst", async |socket: Socket| {
                 // Nothing is written during these loops, because they run in the connection's task.
                 for number in 0..100 {
-                    socket.itself().volatile().emit("msg", &("volatile", number));
+                    socket.itself().volatile().emit("msg", ("volatile", number));
                 }
                 for number in 0..60 {
-                    socket.itself().direct().emit("msg", &("kept", number));
+                    socket.itself().direct().emit("msg", ("kept", number));
                 }
             });
     };
@@ -99,7 +99,7 @@ async fn slow_reader_delays_nobody_and_is_disconnected_at_the_bound() {
     let mut number = 0;
     let mut largest = 0;
     let reason = loop {
-        node.io().operator().direct().emit("msg", &(number, &text));
+        node.io().operator().direct().emit("msg", (number, &text));
         // The other clients get each message before the next one is sent.
         for client in &mut quick {
             let got = client.text().await;
@@ -135,8 +135,8 @@ async fn slow_reader_loses_only_volatile_packets() {
     // Send until the stream is full and twice the limit of the outbox has been dropped.
     let mut number = 0;
     while metric(&node, dropped).await < dropped_before + 2 * (MAX_BYTES / text.len()) as u64 {
-        node.io().operator().volatile().emit("msg", &("volatile", &text));
-        node.io().operator().direct().emit("msg", &("kept", number));
+        node.io().operator().volatile().emit("msg", ("volatile", &text));
+        node.io().operator().direct().emit("msg", ("kept", number));
         number += 1;
         assert!(metric(&node, "flotilla_outbox_largest_bytes").await <= MAX_BYTES as u64);
     }
@@ -188,7 +188,7 @@ async fn producer_that_awaits_the_drain_can_send_more_than_an_outbox_holds() {
             async move {
                 let text = "x".repeat(MAX_BYTES / 4);
                 for number in 0.. {
-                    drop(socket.emit("part", &(number, &text)));
+                    drop(socket.emit("part", (number, &text)));
                     if let Err(error) = socket.drained().await {
                         return ends.send(error.kind()).await.unwrap();
                     }
@@ -225,7 +225,7 @@ async fn loop_of_70_000_short_emits_arrives() {
         io.of("/").on("rows", async |socket: Socket| {
             // Nothing is written during this loop, because it runs in the connection's task.
             for row in 0..ROWS {
-                socket.itself().direct().emit("row", &row);
+                socket.itself().direct().emit("row", row);
             }
         });
     };

@@ -155,7 +155,7 @@ async fn connection_may_be_in_hundreds_of_namespaces_and_survives_a_refused_one(
     let _turn = turn().await;
     let node = start(|io| {
         let tenants = io.of_pattern("^/tenant-").unwrap();
-        tenants.on("echo", async |Data(n): Data<u32>, ack: Ack| ack.send(&n).unwrap());
+        tenants.on("echo", async |Data(n): Data<u32>, ack: Ack| ack.send(n).unwrap());
     })
     .await;
     let mut client = node.open().await;

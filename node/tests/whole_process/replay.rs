@@ -32,7 +32,7 @@ async fn packets_that_many_clients_missed_are_encoded_once() {
     }
     until("all to be away", async || (here() == 0).then_some(())).await;
     for n in 0..PACKETS {
-        namespace.emit("n", &n).await.unwrap();
+        namespace.emit("n", n).await.unwrap();
     }
 
     let (encodes, replayed) = (ENCODES.total(), RECOVERIES.replayed.total());

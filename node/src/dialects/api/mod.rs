@@ -340,8 +340,8 @@ impl ApiHandle {
         let event = format!("{}.{event}", self.name);
         let subscribers = self.api.0.namespace.to(subscriptions::event_room(&event));
         match filter {
-            Some(filter) => subscribers.session(filter).emit(&event, &(data,)),
-            None => subscribers.emit(&event, &(data,)),
+            Some(filter) => subscribers.session(filter).emit(&event, (data,)),
+            None => subscribers.emit(&event, (data,)),
         }
     }
 

@@ -126,6 +126,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::needless_borrows_for_generic_args, reason = "the references are under test")]
     fn texts_references_and_lists_name_rooms() {
         let (name, id) = ("a".to_owned(), SocketId::random());
         let list = vec![name.clone(), "b".to_owned()];

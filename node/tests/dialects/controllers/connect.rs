@@ -20,7 +20,7 @@ struct Slow {
 impl Slow {
     #[connect]
     async fn second_by_name(&self, socket: Socket, notes: State<Notes>) {
-        socket.emit("connecting", &());
+        socket.emit("connecting", ());
         notes.add("connect 1");
         self.steps.lock().unwrap().push("first");
     }

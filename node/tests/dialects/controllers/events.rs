@@ -136,13 +136,13 @@ async fn observers_leave_the_ack_to_handlers_and_fallbacks_that_wait() {
         io.of("/several")
             .on_fallback(async |ack: Ack| {
                 tokio::task::yield_now().await;
-                ack.send(&"what?").unwrap();
+                ack.send("what?").unwrap();
             })
             .on("waits", move |ack: Ack| {
                 let waits = waits.clone();
                 async move {
                     waits.pass().await;
-                    ack.send(&"waited").unwrap();
+                    ack.send("waited").unwrap();
                 }
             });
     })

@@ -197,9 +197,9 @@ async fn controllers_and_handlers_of_the_server_api_share_a_namespace() {
     let node = start(|io: &Io| {
         SocketServer::new(io).controller::<Main>().unwrap();
         io.of("/main")
-            .on_connect(async |socket: Socket| drop(socket.emit("welcome", &())))
-            .on("plain", async |ack: Ack| ack.send(&"plain").unwrap())
-            .on("pair", async |ack: Ack| ack.send(&"first").unwrap());
+            .on_connect(async |socket: Socket| drop(socket.emit("welcome", ())))
+            .on("plain", async |ack: Ack| ack.send("plain").unwrap())
+            .on("pair", async |ack: Ack| ack.send("first").unwrap());
     })
     .await;
     let mut client = connected(&node, "/main").await;

@@ -48,7 +48,7 @@ async fn session_that_is_set_before_accept_reaches_the_next_worker() {
         old.send([json!(["set_session", socket, {"user": "7"}, []]), json!(["accept", socket])])
             .await;
         client.accepted().await;
-        nodes[1].io().of("/").session(json!({"user": "7"})).emit("from Rust", &()).await.unwrap();
+        nodes[1].io().of("/").session(json!({"user": "7"})).emit("from Rust", ()).await.unwrap();
         client.expect(r#"2["from Rust"]"#).await;
         drop(old);
 
