@@ -143,7 +143,7 @@ spec:
               app.kubernetes.io/instance: flotilla
       containers:
         - name: flotilla
-          image: flotilla:0.2.0
+          image: flotilla:0.3.0
           imagePullPolicy: IfNotPresent
           ports:
             - name: clients

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 pub(crate) struct WorkerReport {
     pub(crate) name: String,
-    /// The language and version of its package, such as `node 0.2.0`, if the worker tells them.
+    /// The language and version of its package, such as `node 0.3.0`, if the worker tells them.
     pub(crate) package: Option<String>,
     /// Its sockets at all nodes.
     pub(crate) sockets: u64,

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from .liveness import Liveness
 
 # Equal to the version in pyproject.toml.
-VERSION = "0.2.0"
+VERSION = "0.3.0"
 # Only Windows has SIGBREAK. uvicorn stops its processes with it there.
 STOP_SIGNALS = [getattr(signal, name) for name in ("SIGTERM", "SIGINT", "SIGBREAK") if hasattr(signal, name)]
 # Seconds in which a node must answer the hello, `drain` or `release`, unless a large message is under way.
