@@ -101,7 +101,7 @@ fn each_call_and_path_in_a_sentence_stands_in_compiled_code() {
             continue;
         }
         // The changelog's table of removed names ends at the next heading.
-        let text = removed_names.replace(&text, "");
+        let text = removed_names.replace_all(&text, "");
         let prose: String = text.split("```").step_by(2).collect();
         for (_, [piece]) in span.captures_iter(&prose).map(|found| found.extract()) {
             if is_rust.is_match(piece) && !FOREIGN.contains(&piece) {
