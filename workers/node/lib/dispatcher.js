@@ -356,6 +356,7 @@ class Dispatcher {
     this.#maxMessageBytes = welcome.max_message_bytes;
     this.hasRecovery = hasRecovery(welcome.settings);
     this.placement = welcome.placement ?? null;
+    this.worker.engine.nodeAllowsEio3 = Boolean(welcome.settings["engine.allow_eio3"]);
     this.worker.verdicts.connectTimeoutMs = welcome.settings["socketio.connect_timeout"];
     this.link.configure(welcome);
   }

@@ -95,6 +95,8 @@ class Engine extends official.Engine {
   prefix = "";
   /** @type {Middleware | undefined} that of the option `cors` */
   corsMiddleware;
+  /** The setting `engine.allow_eio3` of the linked node. */
+  nodeAllowsEio3 = false;
   #generateId = super.generateId;
   #proxy;
 
@@ -192,6 +194,9 @@ class Engine extends official.Engine {
    */
   async #officialResponse(transport, request, id) {
     const response = { headers: {}, body: "" };
+    // The node will refuse this revision with the headers of the verdict, which must not have those of a connection.
+    const { EIO } = /** @type {any} */ (request)._query;
+    if (EIO !== "4" && !this.opts.allowEIO3 && !this.nodeAllowsEio3) return response;
     const recorder = {
       writeHead: (/** @type {number} */ _status, /** @type {{}} */ headers) => (response.headers = headers),
       end: (/** @type {string} */ body) => (response.body = body),

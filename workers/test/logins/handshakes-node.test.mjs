@@ -72,7 +72,7 @@ const PROGRAMS = {
     shows: /affinity=<sid>.*x-each: two.*x-first/,
   },
   "express-session": {
-    options: { cors: { origin: FRIEND, credentials: true }, cookie: true, allowEIO3: true },
+    options: { cors: { origin: FRIEND, credentials: true }, cookie: true },
     prepare: (io) => io.engine.use(session(SESSION)),
     random: SESSION_ID,
     shows: /connect.sid=.*io=<sid>/,
@@ -118,7 +118,6 @@ const PROGRAMS = {
     shows: /x-why: password.*location: \/login/,
   },
   "a route of Express that calls the engine": {
-    options: { allowEIO3: true },
     prepare(io, http) {
       const app = express().use(cors({ origin: FRIEND, credentials: true }), session(SESSION));
       app.all("/socket.io/", (request, response) => io.engine.handleRequest(request, response));
