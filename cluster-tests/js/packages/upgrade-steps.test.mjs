@@ -52,6 +52,8 @@ async function followSteps(t, flag) {
 
   await paste(INIT_ON_ALL.replace("flotilla", program).replace("--app-on all", flag) + EDIT);
   await packRelease(shell, program);
+  // The machines keep this removed setting until their upgrade.
+  await paste(`sed -i '1i compatibility = "0.1.9"' flotilla/settings.toml`);
   if (isRust) await paste("echo FLOTILLA_APPS=relay >> flotilla/secrets.env");
   else await addReleasedWorker(shell);
   await runLoop(shell, withProgram(program, INSTALL), ["is set up", "is set up", "is ready"]);
@@ -61,7 +63,7 @@ async function followSteps(t, flag) {
   const { survive } = await watchClients(t, shell, 500, { pushKey, isRelay: isRust });
 
   await survive("the upgrade of two machines", async () => {
-    await paste(MERGE);
+    await paste(`sed -i '/^compatibility/d' flotilla/settings.toml\n${MERGE}`);
     await runLoop(shell, upgrade.replace("flotilla/deploy", "$& 10.0.0.1 10.0.0.2"), ready(2));
     await untilRunning([current, current, old], old);
   });

@@ -43,7 +43,7 @@ use crate::protocol::engineio::Revision;
 use crate::protocol::socketio::codec::Kind;
 use crate::protocol::socketio::{Payload, to_payload};
 use crate::raft::Receipt;
-use crate::state::{MAX_ROOMS, NodeId, Rooms, Target};
+use crate::state::{NodeId, Rooms, Target, max_rooms};
 use crate::util::errors::ErrorKind;
 use crate::util::metrics::{self, RecoveryRefusal};
 use conn::Conn;
@@ -202,7 +202,8 @@ impl Socket {
         if !self.adapter().admits_room_names(&rooms) {
             return Agreed::refused(ErrorKind::RoomNameTooLong);
         }
-        match self.change_middleware_rooms(|collected| add_rooms(&mut collected.joined, &rooms)) {
+        let limit = max_rooms(self.cluster().raft().feature_level());
+        match self.change_middleware_rooms(|it| add_rooms(&mut it.joined, &rooms, limit)) {
             Some(Ok(())) => Receipt::done().into(),
             Some(Err(error)) => Agreed::refused(error),
             None => self.adapter().join(self.id(), rooms).into(),
@@ -504,14 +505,14 @@ impl SocketHandler for SocketInner {
     }
 }
 
-/// Adds all `rooms`, or none if there would be more than [`MAX_ROOMS`] different ones.
-fn add_rooms(collected: &mut Rooms, rooms: &Rooms) -> Result<(), ErrorKind> {
-    if collected.len() + rooms.len() <= MAX_ROOMS {
+/// Adds all `rooms`, or none if there would be more than `limit` different ones.
+fn add_rooms(collected: &mut Rooms, rooms: &Rooms, limit: usize) -> Result<(), ErrorKind> {
+    if collected.len() + rooms.len() <= limit {
         collected.extend(rooms.iter().cloned());
         return Ok(());
     }
     let all = without_duplicates(collected.iter().chain(rooms).cloned().collect());
-    if all.len() > MAX_ROOMS {
+    if all.len() > limit {
         return Err(ErrorKind::TooManyRooms);
     }
     *collected = all;

@@ -10,7 +10,6 @@
 good=/opt/flotilla/good
 previous=/opt/flotilla/previous
 app_files=(/etc/flotilla/app.env /etc/systemd/system/flotilla-app.service)
-# While this file exists, a release is installed but not started. `deploy` writes and removes it.
 app_folders=()
 # shellcheck source=/dev/null
 [[ ! -e folders.sh ]] || source ./folders.sh
