@@ -331,7 +331,9 @@ class Dispatcher:
             socket.environ = environ
             return True
         environ = self._environs.get(socket.connection_number)
-        environ = environ or await self._bridge.handshakes.environ_for(socket.connection)
+        close = partial(self.outbox.send, "close", socket.connection_number)
+        is_taken_over = socket.origin is Origin.TAKEN_OVER
+        environ = environ or await self._bridge.handshakes.environ_for(socket.connection, is_taken_over, close)
         if not environ:
             return False
         with self._registry.lock:

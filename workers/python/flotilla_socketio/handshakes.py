@@ -4,7 +4,8 @@ import base64
 import contextlib
 import secrets
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flotilla_worker.outbox import Outbox
@@ -12,16 +13,19 @@ from flotilla_worker.outbox import Outbox
 from . import port_proof
 from .engine import Engine
 from .environ import UNDERSCORE_HEADERS, Environ, NodeRequest, Response, restore_underscores
-from .kept_requests import KEPT_HEADER, KeptRequests
+from .kept_requests import AGE_MARGIN, KEPT_HEADER, KeptRequests
 from .options import Options, connection_options
 from .outermost import drops_underscores
 from .replay import FAILURE, MAX_BODY_BYTES, PathReplay, RequestCopy, replay_in_engine
+from .running_handshakes import RunningHandshakes
 from .settings import log
 
 if TYPE_CHECKING:
     from .bridge import Bridge
 
-PROXY_HEADERS = (KEPT_HEADER, port_proof.HEADER, port_proof.SCHEME_HEADER)
+PROXY_HEADERS = (KEPT_HEADER, port_proof.HEADER, port_proof.SCHEME_HEADER, port_proof.ENGINE_ONLY_HEADER)
+OVERLOADED = Response(503, [])
+TIMED_OUT = Response(504, [])
 OLD_NODE = (
     "a node of version 0.2.0 ignores the options of this server and the headers of its middleware, and applies only "
     "its own settings. Keep those settings until all nodes are upgraded"
@@ -42,6 +46,7 @@ class Handshakes:
         self._options = options
         self._is_asyncio: bool = bridge.server.is_asyncio_based()
         self._kept = KeptRequests()
+        self._running = RunningHandshakes(bridge)
         # The handshakes that the application's port is passing on, by their tokens.
         self._at_port: dict[str, tuple[Environ, Engine]] = {}
 
@@ -50,7 +55,9 @@ class Handshakes:
             self._kept.connect_timeout = timeout_ms / 1000
 
     def expire(self) -> None:
-        self._kept.expire(time.monotonic())
+        now = time.monotonic()
+        self._kept.expire(now)
+        self._running.expire(now)
 
     @contextlib.contextmanager
     def keeping(self, environ: Environ, engine: Engine) -> Iterator[str]:
@@ -65,27 +72,45 @@ class Handshakes:
     async def answer(self, outbox: Outbox, question: int, fields: dict[str, Any]) -> None:
         if "origin_allowed" not in fields:
             self._bridge.warn_once("old node", OLD_NODE)
-        verdict = verdict_of(Outcome(FAILURE))
+        if not self._running.has_room():
+            return send_verdict(outbox, question, verdict_of(Outcome(OVERLOADED)))
+        give_up = partial(send_verdict, outbox, question, verdict_of(Outcome(TIMED_OUT)))
+        verdict: dict[str, Any] | None = verdict_of(Outcome(FAILURE))
+        try:
+            verdict = await self._running.run(self._verdict_on(fields), give_up)
+        finally:
+            if verdict:
+                send_verdict(outbox, question, verdict)
+
+    async def _verdict_on(self, fields: dict[str, Any]) -> dict[str, Any]:
         try:
             request = NodeRequest.read(fields)
             # A node of 0.2.0 leaves the header in the request.
             token = fields.get("kept") or request.headers.get(KEPT_HEADER, "").rpartition(" ")[2]
-            outcome = await self._decide(request, token)
+            outcome = await self._decide(request, token, is_new=True)
             options = connection_options(self._bridge.server, self._options, self._bridge.skips_middleware)
-            verdict = verdict_of(outcome) | {"options": options}
             if outcome.environ:
                 self._kept.keep(request.id, outcome.environ, time.monotonic())
+            return verdict_of(outcome) | {"options": options}
         except Exception:
             log.exception("the application has failed to handle a request for Socket.IO")
-        finally:
-            send_verdict(outbox, question, verdict)
+            return verdict_of(Outcome(FAILURE))
 
-    async def environ_for(self, connection: dict[str, Any]) -> Environ | None:
-        """Takes `connection` of the frame `connect`. Returns `None` if the application refuses its handshake."""
+    async def environ_for(
+        self, connection: dict[str, Any], is_taken_over: bool, close: Callable[[], object]
+    ) -> Environ | None:
+        """Takes `connection` of the frame `connect`. Returns `None` if the application refuses its handshake.
+
+        Calls `close` at the deadline, because a blocked thread may never return.
+        """
         if environ := self._kept.take(connection.get("request_id") or ""):
             return environ
         try:
-            response, environ = await self._decide(NodeRequest.read(connection, is_stored=True), "")
+            # With placement by namespace, an old connection can reach another worker without a handover.
+            age = time.time() - connection.get("issued", 0) / 1000
+            is_new = not is_taken_over and age < self._kept.connect_timeout + AGE_MARGIN
+            request = NodeRequest.read(connection, is_stored=True)
+            response, environ = await self._running.run(self._decide(request, "", is_new), close) or Outcome(TIMED_OUT)
         except Exception:
             log.exception("the application has failed to handle a request for Socket.IO")
             return None
@@ -93,9 +118,12 @@ class Handshakes:
             log.info("the application has refused connection %s with status %d", connection["id"], response.status)
         return environ
 
-    async def _decide(self, request: NodeRequest, token: str) -> Outcome:
+    async def _decide(self, request: NodeRequest, token: str, is_new: bool) -> Outcome:
+        """`is_new` says whether the client has only just sent the request."""
         port = self._bridge.client_port
-        proven_keys = port_proof.proven_keys(request.headers, port.secret) if port else None
+        if port and request.method != "GET" and port_proof.is_engine_only(request.headers, port.secret):
+            return await self._run(request._replace(headers=visible_headers(request)), has_middleware=False)
+        proven_keys = port_proof.proven_keys(request.headers, port.secret) if port and request.method == "GET" else None
         if proven_keys is not None and request.headers.get(port_proof.SCHEME_HEADER) == "https":
             request = request._replace(is_secure=True)
         request = request._replace(headers=visible_headers(request))
@@ -104,17 +132,18 @@ class Handshakes:
             if engine.relies_on_setting and not (checked := await self._run(request, has_middleware=False)).environ:
                 return checked
             return Outcome(engine_response(engine, request), self._complete(environ, request))
-        if proven_keys is None:
+        if proven_keys is None or not is_new:
             return await self._run(request, has_middleware=True)
         return await self._repeat(request, proven_keys)
 
     async def _repeat(self, request: NodeRequest, proven_keys: Environ) -> Outcome:
         """For a request that has passed the middleware at a worker's port, and that this worker has not kept."""
-        if request.method != "GET":
-            return await self._run(request, has_middleware=False)
         outcome = await self._run(request, has_middleware=True, has_passed_port=True)
         # With ASGI and aiohttp, the copy must pass too, because handlers rely on the objects that middleware adds.
         if outcome.environ or not isinstance(self._bridge.replay, PathReplay):
+            return outcome
+        # Used-up credentials do not explain these statuses, and the client tries again.
+        if outcome.response.status in (408, 429) or outcome.response.status >= 500:
             return outcome
         response, environ = await self._run(request, has_middleware=False)
         return Outcome(response, environ and environ | proven_keys)

@@ -112,9 +112,14 @@ class ClientPort(NamedTuple):
         return f"{'wss' if self.is_secure else 'ws'}://{host}{self.target(environ)}"
 
     def headers(self, environ: Environ, token: str | None) -> Headers:
-        """`token` is that of a kept handshake."""
+        """`token` is that of a kept handshake. Only that gets the proof, because middleware may let others pass."""
         headers = forwarded_headers(environ, self.secret)
-        return [*headers, (KEPT_HEADER, f"{self.link} {token}")] if token else headers
+        if environ["REQUEST_METHOD"] != "GET":
+            return [*headers, (port_proof.ENGINE_ONLY_HEADER, port_proof.engine_only_mark(self.secret))]
+        if not token:
+            return headers
+        proof = port_proof.proof_for(environ.get("REMOTE_USER"), self.secret)
+        return [*headers, (KEPT_HEADER, f"{self.link} {token}"), (port_proof.HEADER, proof)]
 
     def request(self, environ: Environ, token: str | None, body: bytes) -> bytes:
         """With HTTP/1.0, the node answers without chunks and then closes."""
@@ -160,8 +165,11 @@ def engine_for(bridge: "Bridge", environ: Environ) -> Engine:
 
 def skips_engine(engine: Engine, environ: Environ) -> bool:
     """python-engineio answers preflights, and knows neither the connections nor the script of the nodes."""
-    is_preflight = environ["REQUEST_METHOD"] == "OPTIONS"
-    return (engine.relies_on_setting or not is_preflight) and (engine.has_sid or bool(script_name(environ)))
+    method = environ["REQUEST_METHOD"]
+    # The engine checks such a request only when the node asks, and nothing but a GET may be kept until then.
+    if engine.relies_on_setting and method != "GET":
+        return True
+    return method != "OPTIONS" and (engine.has_sid or bool(script_name(environ)))
 
 
 def passed_headers(response: Response, engine: Engine) -> Headers:
@@ -189,7 +197,6 @@ def forwarded_headers(environ: Environ, secret: str) -> Headers:
     # A scheme that has come with the request counts only if the node's `engine.trust_proxy` allows it.
     headers.setdefault("x-forwarded-proto", scheme)
     headers["flotilla-proxy"] = secret
-    headers[port_proof.HEADER] = port_proof.proof_for(environ.get("REMOTE_USER"), secret)
     headers[port_proof.SCHEME_HEADER] = scheme
     return [(name, as_sent(value, environ)) for name, value in headers.items()]
 
@@ -254,7 +261,7 @@ def refusal_in(error: InvalidStatus) -> Response:
 
 
 def wants_websocket(environ: Environ) -> bool:
-    return bool(environ.get("HTTP_UPGRADE", "").lower() == "websocket")
+    return bool(environ["REQUEST_METHOD"] == "GET" and environ.get("HTTP_UPGRADE", "").lower() == "websocket")
 
 
 def needs_close_frame(environ: Environ) -> bool:

@@ -1,6 +1,7 @@
 """Passes the copy of a request through the routers of Tornado, and through the application's handler."""
 
 import asyncio
+import contextlib
 import gc
 import re
 from collections.abc import Callable
@@ -30,6 +31,7 @@ class Connection:
         self.head = FAILURE
         self.body = bytearray()
         self.finished = asyncio.Event()
+        self.handler_task: asyncio.Task[Any] | None = None
 
     def set_close_callback(self, _callback: object) -> None:
         pass
@@ -68,6 +70,22 @@ def with_upgrade(get_protocol: Callable[..., Any]) -> Callable[..., Any]:
     return lambda handler: Upgrade(copy) if (copy := current_copy.get()) else get_protocol(handler)
 
 
+def with_noted_task(execute: Callable[..., Any]) -> Callable[..., Any]:
+    """Tornado runs each handler in a task of its own, which must be cancelled at the deadline of a copy."""
+
+    async def run(handler: Any, /, *args: object, **options: object) -> None:
+        handler.request.connection.handler_task = asyncio.current_task()
+        # Tornado would log the cancellation as an error.
+        with contextlib.suppress(asyncio.CancelledError):
+            await execute(handler, *args, **options)
+
+    def start(handler: Any, /, *args: object, **options: object) -> Any:
+        return (run if isinstance(handler.request.connection, Connection) else execute)(handler, *args, **options)
+
+    return start
+
+
+wrap("tornado.web", "RequestHandler._execute", with_noted_task)
 wrap("tornado.websocket", "WebSocketHandler.get_websocket_protocol", with_upgrade)
 
 
@@ -91,10 +109,15 @@ class TornadoReplay(PathReplay):
         with handling(copy):
             delegate = self._web_server.start_request(connection, connection)
             start_line = httputil.RequestStartLine(request.method, f"{path}?{request.query}", "HTTP/1.1")
-            if (prepared := delegate.headers_received(start_line, headers)) is not None:
-                await prepared
-            delegate.finish()
-            await connection.finished.wait()
+            try:
+                if (prepared := delegate.headers_received(start_line, headers)) is not None:
+                    await prepared
+                delegate.finish()
+                await connection.finished.wait()
+            except asyncio.CancelledError:
+                if connection.handler_task:
+                    connection.handler_task.cancel()
+                raise
         if connection.head.status == 101 and not copy.environ:
             return copy.diverted
         return connection.head._replace(body=bytes(connection.body))

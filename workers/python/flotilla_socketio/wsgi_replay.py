@@ -82,7 +82,11 @@ class MountedReplay(PathReplay):
         mounted_copies[key] = copy
         try:
             if self._loop and self._loop.is_running():
-                response = asyncio.run_coroutine_threadsafe(response_of(self._app, scope), self._loop).result(LOOP_WAIT)
+                running = asyncio.run_coroutine_threadsafe(response_of(self._app, scope), self._loop)
+                try:
+                    response = running.result(LOOP_WAIT)
+                finally:
+                    running.cancel()
             else:
                 response = asyncio.run(response_of(self._app, scope))
         finally:

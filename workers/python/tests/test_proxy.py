@@ -2,7 +2,7 @@
 
 import pytest
 
-from flotilla_socketio.proxy import forwarded_headers
+from flotilla_socketio.proxy import ClientPort, forwarded_headers
 
 
 def headers_for(**environ: str) -> dict[str, str]:
@@ -29,6 +29,13 @@ def test_the_scheme_of_a_balancer_stays_and_is_marked_as_foreign() -> None:
     assert headers_for()["x-forwarded-proto"] == "http"
 
 
+def test_only_a_kept_handshake_has_the_proof_of_the_port() -> None:
+    port = ClientPort("127.0.0.1", 1, False, "/socket.io", "secret", "link")
+    environ = {"REQUEST_METHOD": "GET", "wsgi.url_scheme": "http", "HTTP_FLOTILLA_PASSED": "forged"}
+    assert ["flotilla-passed" in dict(port.headers(environ, token)) for token in (None, "token")] == [False, True]
+    assert "flotilla-passed" not in dict(port.headers(environ | {"REQUEST_METHOD": "OPTIONS"}, "token"))
+
+
 def test_a_client_cannot_send_the_headers_of_flotilla() -> None:
     headers = headers_for(
         HTTP_FLOTILLA_PROXY="a",
@@ -39,7 +46,6 @@ def test_a_client_cannot_send_the_headers_of_flotilla() -> None:
     )
     assert {name for name in headers if name.startswith("flotilla")} == {
         "flotilla-proxy",
-        "flotilla-passed",
         "flotilla-scheme",
     }
     assert (headers["flotilla-proxy"], headers["flotilla-scheme"]) == ("secret", "http")

@@ -1,13 +1,15 @@
 // A Python application decides each handshake as it does on its own server, and its options need no setting.
 
 import assert from "node:assert/strict";
+import { createHmac } from "node:crypto";
 import { describe, test } from "node:test";
 import { Manager } from "socket.io-client";
 import { ask, connect, next, open } from "../lib/clients.mjs";
-import { startCluster } from "../lib/cluster.mjs";
+import { startCluster, until } from "../lib/cluster.mjs";
 import { FRIEND, STRANGER, UPGRADE, VISITORS, assertSameHandshakes, openPacketOf, send } from "../lib/handshakes.mjs";
 import { launch } from "../lib/launch.mjs";
-import { scriptedNode } from "../lib/scripted.mjs";
+import { connectFrame, verdictOf } from "../lib/scripted-server.mjs";
+import { WELCOME, scriptedNode } from "../lib/scripted.mjs";
 
 const KINDS = ["fastapi", "flask in fastapi", "threading", "gevent", "eventlet", "aiohttp", "sanic", "tornado"];
 const POLLING = "/socket.io/?EIO=4&transport=polling";
@@ -54,6 +56,25 @@ async function start(t, settings, options, KIND = "fastapi") {
   const cluster = await startCluster(t, 1, settings);
   const worker = await startWorker(t, cluster, { KIND, OPTIONS: JSON.stringify(options) });
   return { url: cluster.nodes[0].url, ownPort: await worker.url(), worker, cluster };
+}
+
+/** Resolves to a worker with a scripted link, whose handshakes have a short deadline and a low limit. */
+async function startScripted(t, KIND) {
+  const node = await scriptedNode(t);
+  const env = { KIND, LOW_LIMITS: "1", FLOTILLA_HANDOVER: "seamless", FLOTILLA_URL: node.workersUrl };
+  const worker = launch(t, "python -m flotilla_socketio handshakes.py", env);
+  t.after(() => t.error && t.diagnostic(worker.output));
+  await worker.says(/this process becomes a worker/);
+  return { worker, link: await node.link({ heartbeat_ms: 200 }) };
+}
+
+const withLogin = (login, headers = { host: "app.example" }) => ({ url: `${POLLING}&login=${login}`, headers });
+
+/** Sends a socket whose request the worker has not kept. */
+function sendStored(link, number, stage, details) {
+  const frame = connectFrame(number, { stage, c: number });
+  Object.assign(frame[7], { issued: Date.now() }, details);
+  link.send(frame);
 }
 
 const allowedOrigin = async (url, origin) =>
@@ -186,6 +207,52 @@ describe("a Python application", { concurrency: 2 }, () => {
     const extraHeaders = { "x-forwarded-for": "203.0.113.9", "x-forwarded-proto": "https" };
     for (const base of [ownPort, await standby.url()])
       assert.equal(await ask(await connect(t, base, { extraHeaders }), "scheme"), "wss");
+  });
+
+  test("opens no connection for a preflight with an Upgrade header at its own port", async (t) => {
+    const { ownPort } = await start(t, { "engine.cors_origins": JSON.stringify([FRIEND]) }, {}, "threading");
+    const request = { method: "OPTIONS", headers: { ...UPGRADE, origin: FRIEND } };
+    assert.equal((await send(`${ownPort}${WEBSOCKET}&login=preflight`, request)).status, 204);
+  });
+
+  test("lets the proof of a worker's port excuse only a refusal of a new client's credentials", async (t) => {
+    const { link } = await startScripted(t, "threading");
+    const proof = createHmac("sha256", WELCOME.proxy_secret).update("flotilla-passed:").digest("hex");
+    const headers = { "flotilla-passed": `${proof}:` };
+    const spent = withLogin("wrong", headers);
+    assert.equal((await verdictOf(link, spent)).keeps_request, true);
+    assert.equal((await verdictOf(link, { ...spent, method: "POST" })).status, 401);
+    assert.equal((await verdictOf(link, withLogin("busy", headers))).status, 429);
+
+    sendStored(link, 1, 0, spent);
+    await until("the verdict", () => link.frames.some(([kind]) => kind === "accept"));
+    assert.ok(!link.frames.some(([kind]) => kind === "close"));
+    sendStored(link, 4, 2, withLogin("right", headers));
+    await until("the takeover", () => link.frames.some(([kind, number]) => kind === "accept" && number === 4));
+    sendStored(link, 2, 2, spent);
+    assert.equal((await link.take("close"))[1], 2);
+    sendStored(link, 3, 0, { ...spent, issued: Date.now() - 3_600_000 });
+    assert.equal((await link.take("close"))[1], 3);
+  });
+
+  for (const KIND of ["fastapi", "tornado"]) {
+    test(`cancels a handshake that waits too long, and responds with 504: ${KIND}`, async (t) => {
+      const { worker, link } = await startScripted(t, KIND);
+      assert.equal((await verdictOf(link, withLogin("waits"))).status, 504);
+      await worker.says(/the login is cancelled/);
+      sendStored(link, 1, 2, withLogin("waits"));
+      await link.take("close");
+      assert.equal((await verdictOf(link, withLogin("right"))).keeps_request, true);
+    });
+  }
+
+  test("responds with 504 for a thread that blocks too long, and with 503 if too many do", async (t) => {
+    const { link } = await startScripted(t, "threading");
+    assert.equal((await verdictOf(link, withLogin("slow"))).status, 504);
+    assert.equal((await verdictOf(link, withLogin("right"))).keeps_request, true);
+    sendStored(link, 1, 2, withLogin("slow"));
+    await link.take("close");
+    assert.equal((await verdictOf(link, withLogin("right"))).status, 503);
   });
 
   test("answers a node of 0.2.0, and warns once that it ignores the options", async (t) => {

@@ -1,7 +1,8 @@
 """An application that knows nothing of Flotilla, with HTTP middleware in the framework that KIND names.
 
-The middleware adds headers, and refuses spent tickets. The query `login` makes it refuse, fail or block.
+The middleware adds headers, and refuses spent tickets. The query `login` makes it refuse, fail, block or wait.
 The event `configure` assigns options to the engine, and turns the middleware's CORS on or off.
+LOW_LIMITS shortens the deadline of a worker's handshakes, and lowers their limit.
 """
 
 import os
@@ -22,6 +23,11 @@ from urllib.parse import parse_qs  # noqa: E402
 
 import socketio  # noqa: E402
 
+if "LOW_LIMITS" in os.environ:
+    from flotilla_socketio import running_handshakes
+
+    running_handshakes.RESPONSE_TIMEOUT, running_handshakes.MAX_THREADS = 2, 2
+
 OPTIONS = json.loads(os.environ.get("OPTIONS", "{}"))
 FRIEND = "https://friend.example"
 REFUSAL = "log in first"
@@ -40,11 +46,19 @@ def user_of(query_string):
         time.sleep(600)
     if query.get("login") == "crash":
         raise RuntimeError("the login has crashed")
-    if query.get("login") == "wrong" or query.get("ticket") in spent_tickets:
+    if query.get("login") in ("wrong", "preflight") or query.get("ticket") in spent_tickets:
         return None
     if "ticket" in query:
         spent_tickets.add(query["ticket"])
     return query.get("ticket", "guest")
+
+
+async def wait_for_store(query_string):
+    if "login=waits" in query_string:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            print("the login is cancelled", flush=True)
 
 
 def added_headers(origin=None):
@@ -103,6 +117,7 @@ def serve_fastapi(inner):
 
             if scope["type"] == "lifespan":
                 return await app(scope, receive, send)
+            await wait_for_store(scope["query_string"].decode())
             if user := user_of(scope["query_string"].decode()):
                 headers = [*scope["headers"], (b"x-user", user.encode())]
                 return await app(scope | {"user": user, "headers": headers}, receive, send_with_headers)
@@ -162,7 +177,8 @@ async def serve_tornado():
     sio = async_server("tornado", lambda environ: environ["tornado.handler"].current_user)
 
     class Handler(socketio.get_tornado_handler(sio)):
-        def prepare(self):
+        async def prepare(self):
+            await wait_for_store(self.request.query)
             for name, value in added_headers(self.request.headers.get("Origin")).items():
                 self.set_header(name, value)
             self.current_user = user_of(self.request.query)
@@ -183,6 +199,11 @@ def serve_flask():
             added = added_headers(environ.get("HTTP_ORIGIN")).items()
             return start_response(status, [*headers, *added], *exc_info)
 
+        if "login=busy" in environ["QUERY_STRING"]:
+            start_response("429 Too Many Requests", [])
+            return []
+        if environ["REQUEST_METHOD"] == "OPTIONS" and "login=preflight" in environ["QUERY_STRING"]:
+            return inner(environ, start_response)
         if user := user_of(environ["QUERY_STRING"]):
             return inner(environ | {"REMOTE_USER": user}, start_with_headers)
         start_response("401 Unauthorized", [("Content-Type", "text/plain"), *CHALLENGE.items()])
