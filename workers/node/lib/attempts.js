@@ -11,6 +11,7 @@ const { printOnce } = require("./warnings");
  * @typedef {object} Attempt a request on its way through the application's HTTP stack
  * @property {(request: IncomingMessage, lastStep: LastStep) => unknown} acceptPolling
  * @property {(request: IncomingMessage, head: Buffer) => void} acceptUpgrade `head` is the response with status 101
+ * @property {boolean} [isStored] whether the request is that of an open connection
  * @property {(message: string) => void} [noteForbidden] `allowRequest` refuses the client
  */
 
@@ -31,4 +32,16 @@ const attemptOf = (request) => attempts.get(request) ?? attempts.get(request.soc
 const reportException = (source, error) =>
   printOnce(`exception: ${source}`, `${source} has failed, so a handshake was rejected: ${inspect(error)}`);
 
-module.exports = { attemptOf, attempts, reportException };
+/**
+ * Ends a handshake at an exception that would end an official server.
+ * @param {IncomingMessage} request
+ * @param {() => unknown} run
+ */
+function abortAtException(request, run) {
+  Promise.try(run).catch((error) => {
+    reportException("The response to a handshake", error);
+    request.socket.destroy();
+  });
+}
+
+module.exports = { abortAtException, attemptOf, attempts, reportException };

@@ -1,6 +1,8 @@
 // Turns an exception or a rejected promise of the application's handshake code into the refusal of that handshake.
 "use strict";
 
+const { abortAtException } = require("./attempts");
+
 /** @typedef {(request: any, response: any, next: (error?: unknown) => void) => unknown} Middleware */
 
 /**
@@ -30,16 +32,18 @@ const guardMiddleware = (middleware) => (request, response, next) => callGuarded
 /**
  * The package `cors` drops the promises of the application's functions.
  * @param {any} option `cors` of Socket.IO
- * @returns {(request: unknown, done: (error: unknown, options?: unknown) => void) => void} an equal option
+ * @returns {(request: any, done: (error: unknown, options?: unknown) => void) => void} an equal option
  */
 function guardCors(option) {
   return (request, done) => {
+    /** @type {(step: Function) => (error: unknown, result?: unknown) => void} `cors` throws if the response has left. */
+    const guarded = (step) => (error, result) => abortAtException(request, () => step(error, result));
     /** @type {(error: unknown, options?: any) => void} */
     const use = (error, options) => {
-      if (error || typeof options?.origin !== "function") return done(error, options);
+      if (error || typeof options?.origin !== "function") return guarded(done)(error, options);
       /** @type {(origin: unknown, decide: () => void) => void} */
-      const origin = (origin, decide) => callGuarded(options.origin, [origin], decide);
-      done(null, { ...options, origin });
+      const origin = (origin, decide) => callGuarded(options.origin, [origin], guarded(decide));
+      guarded(done)(null, { ...options, origin });
     };
     if (typeof option === "function") callGuarded(option, [request], use);
     else use(null, option);

@@ -2,7 +2,7 @@
 "use strict";
 
 const { EventEmitter } = require("node:events");
-const { attemptOf, reportException } = require("./attempts");
+const { abortAtException, attemptOf, reportException } = require("./attempts");
 const { Backpressure } = require("./backpressure");
 const { guardCors, guardMiddleware } = require("./engine-guards");
 const { HeldFrames } = require("./held-frames");
@@ -76,18 +76,6 @@ class UpgradeAcceptor extends EventEmitter {
   close() {}
 }
 
-/**
- * Ends a handshake at an exception that would end an official server.
- * @param {IncomingMessage} request
- * @param {() => unknown} run
- */
-function abortAtException(request, run) {
-  Promise.try(run).catch((error) => {
-    reportException("The response to a handshake", error);
-    request.socket.destroy();
-  });
-}
-
 class Engine extends official.Engine {
   /** The connections whose application reads how much waits for the client. */
   measuredCount = 0;
@@ -138,15 +126,15 @@ class Engine extends official.Engine {
   /** @type {import("engine.io").Server["handleRequest"]} */
   handleRequest(request, response) {
     const runStack = () => super.handleRequest(request, response);
-    if (request.socket instanceof RequestSocket) runStack();
-    else this.#proxy.handleRequest(request, response, runStack);
+    if (request.socket instanceof RequestSocket) abortAtException(request, runStack);
+    else abortAtException(request, () => this.#proxy.handleRequest(request, response, runStack));
   }
 
   /** @type {import("engine.io").Server["handleUpgrade"]} */
   handleUpgrade(request, socket, head) {
     const runStack = () => super.handleUpgrade(request, socket, head);
-    if (request.socket instanceof RequestSocket) runStack();
-    else this.#proxy.handleUpgrade(request, socket, head, runStack);
+    if (request.socket instanceof RequestSocket) abortAtException(request, runStack);
+    else abortAtException(request, () => this.#proxy.handleUpgrade(request, socket, head, runStack));
   }
 
   /** @type {(request: IncomingMessage, response: ServerResponse, done: (error?: unknown) => void) => void} */
@@ -169,7 +157,12 @@ class Engine extends official.Engine {
         attemptOf(request)?.noteForbidden?.(typeof context.message === "string" ? context.message : "Forbidden");
       abortAtException(request, () => done(code, context));
     };
-    Promise.try(() => super.verify(request, isUpgrade, decide)).catch((error) => {
+    // An open connection keeps the transports of the version that admitted it.
+    const isStored = attemptOf(request)?.isStored;
+    const engine = isStored
+      ? { __proto__: this, opts: { ...this.opts, transports: [request._query.transport] } }
+      : this;
+    Promise.try(() => super.verify.call(engine, request, isStored || isUpgrade, decide)).catch((error) => {
       reportException("allowRequest", error);
       decide(BAD_REQUEST, { name: "ALLOW_REQUEST_FAILURE", error: error ?? true });
     });
@@ -177,10 +170,11 @@ class Engine extends official.Engine {
 
   /**
    * The last step of a polling handshake, which would create the connection.
-   * @param {string} transport
+   * @param {string} transport is `websocket` for a stored request, if the application no longer takes upgrades
    * @param {IncomingMessage} request
    */
   handshake(transport, request) {
+    if (transport === "websocket") transport = "polling";
     const lastStep = (/** @type {string} */ id) => this.#officialResponse(transport, request, id);
     abortAtException(request, () => attemptOf(request)?.acceptPolling(request, lastStep));
   }

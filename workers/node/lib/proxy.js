@@ -3,7 +3,8 @@
 
 const http = require("node:http");
 const https = require("node:https");
-const { attempts } = require("./attempts");
+const { abortAtException, attempts } = require("./attempts");
+const { RequestSocket } = require("./request");
 const { parseResponse } = require("./response");
 const { clearInterval, setInterval, setTimeout } = require("./timers");
 const { KEPT_HEADER } = require("./verdicts");
@@ -229,11 +230,14 @@ class ClientProxy {
   /**
    * @param {http.IncomingMessage} request
    * @param {http.ServerResponse} response
-   * @param {() => void} runStack gives the request to the official engine
+   * @param {() => void} [runStack] gives the request to the official engine. Without it, only a copy is checked
    */
   async handleRequest(request, response, runStack) {
+    // An earlier listener of the HTTP server has refused the request.
+    if (response.headersSent) return;
     if (this.#belowPath(request).split("?")[0] === CHECK_PATH) return this.#answerCheck(response);
     const route = await this.#route(request, response);
+    if (response.headersSent) return;
     /** @param {import("./verdicts").OwnPortRequest} [admitted] */
     const pass = (admitted) => {
       const upstream = route.open(admitted);
@@ -241,7 +245,7 @@ class ClientProxy {
       else if (response.headersSent) response.end();
       else response.writeHead(503).end("no Flotilla node can take this request");
     };
-    if (!route.isDecidedHere) {
+    if (!runStack || !route.isDecidedHere) {
       // The option also covers the responses that no verdict shapes, such as 503 and those of a node of 0.2.0.
       const { corsMiddleware = (_request, _response, next) => next() } = this.#worker.engine;
       return void corsMiddleware(request, response, (error) => {
@@ -261,7 +265,7 @@ class ClientProxy {
    * @param {http.IncomingMessage} request
    * @param {Duplex} socket
    * @param {Buffer} head
-   * @param {() => void} runStack gives the request to the official engine
+   * @param {() => void} [runStack] gives the request to the official engine. Without it, only a copy is checked
    */
   async handleUpgrade(request, socket, head, runStack) {
     socket.on("error", () => socket.destroy());
@@ -273,7 +277,7 @@ class ClientProxy {
       if (upstream) relayUpgrade(upstream, socket, head);
       else refuse(socket, 503);
     };
-    if (!route.isDecidedHere) return pass();
+    if (!runStack || !route.isDecidedHere) return pass();
     attempts.set(request, {
       acceptPolling() {},
       acceptUpgrade: (_request, written) =>
@@ -313,13 +317,26 @@ class ClientProxy {
   }
 
   /**
-   * Whether the node will ask this worker about a handshake of its own port. If it may ask another one, the engine's
-   * middleware and `allowRequest` must only run there, because they can use up a ticket.
+   * Whether the node will ask this worker about a handshake of its own port. If it may ask another one, the server's
+   * listeners, the engine's middleware and `allowRequest` must only run there, because they can use up a ticket.
    */
   get #getsOwnQuestions() {
     const { dispatcher, standby, verdicts } = this.#worker;
     const isPlacedByKey = dispatcher?.placement === "query" || dispatcher?.placement === "cookie";
     return standby.isActive && dispatcher?.stoppedAt === 0 && !isPlacedByKey && !verdicts.hasOldNode;
+  }
+
+  /**
+   * Whether the request is a handshake whose copy will pass the listeners of this server, in whichever worker is asked.
+   * @param {http.Server} server
+   * @param {http.IncomingMessage} request below the engine's path
+   */
+  #isCheckedAsCopy(server, request) {
+    if (this.#getsOwnQuestions || request.socket instanceof RequestSocket) return false;
+    // Copies reach only one server, and another one may have stricter listeners.
+    if (server !== this.#worker.server.httpServer || request.method !== "GET") return false;
+    const query = new URLSearchParams(queryOf(request));
+    return this.#belowPath(request).startsWith("?") && query.has("transport") && !query.has("sid");
   }
 
   /** @param {http.ServerResponse} response */
@@ -330,6 +347,7 @@ class ClientProxy {
 
   /**
    * Keeps requests from the application while its worker is a standby, also from listeners that it adds later.
+   * Does the same for a handshake that those listeners will get as a copy.
    * @param {http.Server} server
    * @param {string} prefix
    */
@@ -342,9 +360,17 @@ class ClientProxy {
     server.emit = (event, ...args) => {
       const [request, client, head] = args;
       const isRequest = event === "request" || event === "upgrade";
-      if (!isRequest || request.url.startsWith(prefix) || standby.isLocal(request))
-        return emit.call(server, event, ...args);
-      this.#passToActive(request, client, head, () => emit.call(server, event, ...args));
+      const emitHere = () => emit.call(server, event, ...args);
+      if (!isRequest) return emitHere();
+      if (request.url.startsWith(prefix)) {
+        if (!this.#isCheckedAsCopy(server, request)) return emitHere();
+        abortAtException(request, () =>
+          event === "upgrade" ? this.handleUpgrade(request, client, head) : this.handleRequest(request, client),
+        );
+      } else {
+        if (standby.isLocal(request)) return emitHere();
+        abortAtException(request, () => this.#passToActive(request, client, head, emitHere));
+      }
       return true;
     };
   }

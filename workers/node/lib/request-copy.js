@@ -19,7 +19,7 @@ const { printOnce } = require("./warnings");
  * @typedef {import("./response").Response & Details} Outcome
  */
 
-/** The official client gives a handshake up after 20 s. Each open handshake takes one of the worker's places at the node. */
+/** The official client gives a handshake up after 20 s. */
 const RESPONSE_TIMEOUT_MS = 25_000;
 const NO_RESPONSE =
   `The application has not responded to a handshake within ${RESPONSE_TIMEOUT_MS / 1000} s, so the client must try again. ` +
@@ -41,6 +41,8 @@ function urlBelow(url, prefix) {
 
 /** @implements {Attempt} */
 class RequestCopy {
+  /** Whether the request is that of an open connection. */
+  isStored = false;
   /** @type {ServerResponse | undefined} nothing for an upgrade */
   #response;
   /** @type {Buffer[]} */
@@ -94,6 +96,8 @@ class RequestCopy {
   #isUpgrade() {
     const { headers } = this.request;
     if (!headers.upgrade || !/upgrade/i.test(headers.connection ?? "")) return false;
+    // Without that transport, the engine has no listener for `upgrade`.
+    if (this.isStored && !this.#engine.opts.transports?.includes("websocket")) return false;
     /** @type {any} */
     const server = this.#server;
     return !server || (server.shouldUpgradeCallback?.(this.request) ?? server.listenerCount("upgrade") > 0);

@@ -120,6 +120,7 @@ class Verdicts {
     // A listener for `upgrade` can close a WebSocket that the engine has already accepted.
     if (kept) return { request: kept, admit: () => !(/** @type {any} */ (kept).upgrade && kept.socket.destroyed) };
     const copy = new RequestCopy(details, local, this.#worker.engine);
+    copy.isStored = true;
     return { request: copy.request, admit: async () => (await copy.run()).isAdmitted };
   }
 }

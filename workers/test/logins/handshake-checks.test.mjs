@@ -55,6 +55,53 @@ for (const placement of [undefined, "query:doc", "single"]) {
   });
 }
 
+for (const placement of [undefined, "query:doc", "single"]) {
+  test(`the listeners of the HTTP server spend a ticket once at each port, placement: ${placement}`, async (t) => {
+    const cluster = await startCluster(t, 1, { "gateway.placement": placement });
+    const spent = [];
+    function spend({ url, socket }) {
+      const query = URL.parse(url, "http://app.example").searchParams;
+      if (query.has("sid")) return;
+      if (spent.includes(query.get("ticket"))) socket.destroy();
+      spent.push(query.get("ticket"));
+    }
+    const workers = [];
+    for (const name of ["one", "two"]) {
+      const io = await serve(t, cluster, { flotilla: { name } });
+      io.httpServer.prependListener("request", spend).prependListener("upgrade", spend);
+      workers.push(io);
+    }
+    await untilWorkers(cluster.nodes, 2);
+    const tickets = [];
+    for (const { url } of workers) {
+      for (const transports of TRANSPORTS) {
+        const options = { transports, query: { ticket: tickets.length, doc: tickets.length % 4 }, reconnection: false };
+        tickets.push(String(tickets.length));
+        await connect(t, url, options);
+        assert.deepEqual(spent, tickets);
+        await assert.rejects(connect(t, url, options));
+        spent.pop();
+      }
+    }
+  });
+}
+
+test("no request at the application's port ends the worker", async (t) => {
+  printedWarnings(t);
+  const cluster = await startCluster(t, 1);
+  const io = await serve(t, cluster, { path: "/", cors: { origin: STRANGER } });
+  io.httpServer.prependListener("request", ({ headers }, response) => headers.banned && response.writeHead(401).end());
+  const headers = { banned: "1" };
+  for (const [method, target] of [
+    ["GET", "/?sid=x"],
+    ["OPTIONS", "/"],
+    ["GET", "/active"],
+  ])
+    assert.equal((await send(io.url + target, { method, headers })).status, 401);
+  for (const headers of [{}, UPGRADE]) assert.equal((await send(`${io.url}//`, { headers })).status, 400);
+  (await connect(t, io.url, { path: "/" })).close();
+});
+
 test("an exception or a rejected promise rejects its handshake, and nothing else", async (t) => {
   const cluster = await startCluster(t, 1);
   const warnings = printedWarnings(t);

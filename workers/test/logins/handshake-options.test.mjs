@@ -101,6 +101,23 @@ test("during a deployment, each connection keeps the options of the version that
   assert.equal(await uploads(await connect(t, url), 20_000), false);
 });
 
+for (const [kept, transports] of [
+  ["websocket", TRANSPORTS],
+  ["polling", ["websocket"]],
+]) {
+  test(`a connection survives the handover to a version that allows only ${kept}`, async (t) => {
+    const cluster = await startCluster(t, 1);
+    const [{ url }] = cluster.nodes;
+    const old = await serveUploads(t, cluster);
+    const client = await connect(t, url, { transports, reconnection: false });
+    await until("the upgrade", () => client.io.engine.transport.name === "websocket");
+    await serveUploads(t, cluster, { transports: [kept] }, 1);
+    await old.close();
+    assert.equal(await uploads(client, 10), true);
+    await assert.rejects(connect(t, url, { transports: [transports[0]] }));
+  });
+}
+
 test("check_origin accepts only the origins that the application names", async (t) => {
   const cluster = await startCluster(t, 1, { "engine.check_origin": true });
   for (const [name, cors, acceptsFriend] of [
