@@ -479,7 +479,7 @@ async fn request_knows_the_handshake_and_the_application() {
 #[tokio::test]
 async fn request_has_headers_beyond_ascii() {
     let (node, _routes) = start_routes(|app| {
-        app.route("city", async |req: Request| req.io().respond(&req.cookie("city"))).unwrap();
+        app.route("city", async |req: Request| req.io().respond(req.cookie("city"))).unwrap();
     })
     .await;
     let headers = [("cookie", "city=München")];

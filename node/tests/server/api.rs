@@ -22,7 +22,7 @@ async fn handlers_get_the_values_of_their_extractors() {
     }
     let node = start(|io: &Io| {
         io.of("/")
-            .on("sum", async |Data((a, b)): Data<(i64, i64)>, ack: Ack| ack.send((a + b)).unwrap())
+            .on("sum", async |Data((a, b)): Data<(i64, i64)>, ack: Ack| ack.send(a + b).unwrap())
             .on("point", async |Data(at): Data<Point>, ack: Ack| ack.send((at.x, at.y)).unwrap())
             .on("maybe", async |data: Result<Data<u8>, ExtractError>, ack: Ack| {
                 ack.send(data.is_ok()).unwrap();

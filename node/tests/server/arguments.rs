@@ -67,7 +67,7 @@ async fn half_of_a_character_is_read_as_a_replacement_character() {
 async fn event_that_does_not_fit_and_has_no_other_answer_is_answered_with_an_error() {
     let node = start(|io: &Io| {
         io.of("/")
-            .on("add", async |Data((a, b)): Data<(i64, i64)>, ack: Ack| ack.send((a + b)).unwrap())
+            .on("add", async |Data((a, b)): Data<(i64, i64)>, ack: Ack| ack.send(a + b).unwrap())
             .on("two", async |Data(_number): Data<i64>| {})
             .on("two", async |ack: Ack| {
                 tokio::task::yield_now().await;

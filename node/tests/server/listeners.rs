@@ -224,7 +224,7 @@ async fn event_middleware_accepts_or_refuses_events() {
                 note(&errors, format!("{error} {}", error.data.clone().unwrap_or_default()));
                 async {}
             })
-            .on("double", async |Data(n): Data<i64>, ack: Ack| ack.send((2 * n)).unwrap())
+            .on("double", async |Data(n): Data<i64>, ack: Ack| ack.send(2 * n).unwrap())
             .on("panic", async || panic!("it was not let through"));
     })
     .await;
