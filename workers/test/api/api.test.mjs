@@ -154,12 +154,17 @@ test("odd rooms, odd data and oversized packets do not end the link", async (t) 
   const io = await serve(t);
   const [client, socket] = await pair(t, io, nodes[0].url);
   client.on("echo", (ack) => ack());
-  for (const odd of [7, "\ud800", "", null, { toString: 1 }, "x".repeat(100_000), socket]) {
-    socket.join(odd);
+  const tooLong = "x".repeat(100_000);
+  for (const odd of [7, "\ud800", "", null, { toString: 1 }, tooLong, socket]) {
+    if (odd !== tooLong) socket.join(odd);
     socket.data = odd;
     io.to(odd).emit("hello");
     await ask(socket, "echo");
   }
+  // A join beyond a limit ends only its own socket.
+  const [greedyClient, greedy] = await pair(t, io, nodes[0].url);
+  greedy.join(tooLong);
+  await next(greedyClient, "disconnect");
   const warned = nextWarning(t, /gateway\.max_message_bytes/);
   socket.emit("huge", Buffer.alloc(70_000_000));
   await warned;

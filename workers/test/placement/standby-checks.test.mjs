@@ -87,7 +87,10 @@ for (const [how, leave] of [
 }
 
 test("beside other namespaces, a handshake passes during a failover, and its client repeats it for a worker", async (t) => {
-  const { node, active, standby } = await duringFailover(t, { ...PASSES_HANDSHAKES, "gateway.no_worker_timeout": "1s" });
+  const { node, active, standby } = await duringFailover(t, {
+    ...PASSES_HANDSHAKES,
+    "gateway.no_worker_timeout": "1s",
+  });
   const client = await rawClient(t, node.url);
   client.send("connect", "/", {});
   await node.until("the close", () => client.isClosed);
