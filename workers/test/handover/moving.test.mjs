@@ -242,6 +242,8 @@ test("an HTTP/2 server passes polling on", async (t) => {
   const http = http2.createServer().listen(0, "127.0.0.1");
   const io = new Server(http, { flotilla: { url: node.workersUrl, key: cluster.key, handover: "reconnect" } });
   await once(http, "listening");
+  // Before the first link, a handshake is checked as a copy, which has the headers of HTTP/1.
+  await within("a link", io.start());
   const host = `127.0.0.1:${http.address().port}`;
   const session = http2.connect(`http://${host}`);
   t.after(() => (session.destroy(), io.close()));

@@ -87,12 +87,12 @@ test("each listener that can never run causes one warning, and other listeners c
   for (const s of [1, 2]) {
     const { conn } = await admit(io, link, s);
     for (const event of ["packet", "heartbeat", "data", "drain", "close", "upgrade", "own"]) conn.on(event, () => {});
-    for (const event of ["headers", "connection"]) io.engine.once(event, () => {});
+    for (const event of ["flush", "headers", "connection"]) io.engine.once(event, () => {});
   }
   await sync(link);
   assert.deepEqual(
     warnings.flatMap((message) => /^A listener for (.*) will never run/.exec(message)?.[1] ?? []),
-    ['"packet" of socket.conn', '"heartbeat" of socket.conn', '"data" of socket.conn', '"headers" of io.engine'],
+    ['"packet" of socket.conn', '"heartbeat" of socket.conn', '"data" of socket.conn', '"flush" of io.engine'],
   );
 });
 

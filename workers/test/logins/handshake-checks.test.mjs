@@ -8,7 +8,7 @@ import { Server } from "@flotilla/socket.io";
 import { WebSocket, WebSocketServer } from "ws";
 import { RequestCopy } from "../../node/lib/request-copy.js";
 import { ask, connect, open } from "../lib/clients.mjs";
-import { PASSES_HANDSHAKES, startCluster, until, untilWorkers } from "../lib/cluster.mjs";
+import { PASSES_HANDSHAKES, path, startCluster, until, untilWorkers } from "../lib/cluster.mjs";
 import { STRANGER, UPGRADE, send } from "../lib/handshakes.mjs";
 import { printedWarnings } from "../lib/printed-warnings.mjs";
 import { scriptedServer, verdictOf } from "../lib/scripted-server.mjs";
@@ -103,7 +103,7 @@ test("no request at the application's port ends the worker", async (t) => {
 });
 
 test("an exception or a rejected promise rejects its handshake, and nothing else", async (t) => {
-  const cluster = await startCluster(t, 1);
+  const cluster = await startCluster(t, 1, { "socketio.client_dir": path("node_modules/socket.io-client/dist") });
   const warnings = printedWarnings(t);
   const throwAtStranger = (origin) => assert.notEqual(origin, STRANGER, "an expired token");
   const places = {
