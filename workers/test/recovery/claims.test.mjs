@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ask, connect, next, open } from "../lib/clients.mjs";
-import { PASSES_HANDSHAKES, path, startCluster, until } from "../lib/cluster.mjs";
+import { PASSES_HANDSHAKES, path, startCluster, until, untilWorkers } from "../lib/cluster.mjs";
 import { rawWorker } from "../lib/raw-worker.mjs";
 import { pair, serve } from "../lib/servers.mjs";
 
@@ -21,6 +21,7 @@ test("a worker serves clients that have recovered while no worker was there", as
   const [own, other] = cluster.nodes;
   const app = path("test/apps/recovering.js");
   const first = cluster.spawn(app, [own]);
+  await untilWorkers(cluster.nodes, 1);
 
   // The worker's own node announces its sockets first. So both orders occur, with and without a last event.
   const moves = [
