@@ -139,7 +139,8 @@ async fn worker_connects_by_tls_with_the_certificate_for_clients() {
     let stream = connect_by_tls(address, dir.path()).await.unwrap();
     let url = format!("ws://{address}/v1/workers");
     let (mut worker, _) = tokio_tungstenite::client_async(url, stream).await.unwrap();
-    worker.send(Message::text(r#"{"version":1}"#)).await.unwrap();
+    let hello = r#"{"version":1,"calls":{"process":"p","link":1,"sent":0}}"#;
+    worker.send(Message::text(hello)).await.unwrap();
     let mut texts =
         worker.map(Result::unwrap).filter(|message| std::future::ready(message.is_text()));
     assert!(texts.next().await.unwrap().to_text().unwrap().contains(r#""tls":true"#));
