@@ -38,7 +38,7 @@ async function installRelease(shell, program) {
   await npmInstall(shell, "socket.io@4.8 ./flotilla-socket.io-*.tgz");
   // The machines' caches must lack these.
   await paste("npm install --save-optional ./flotilla-node-*.tgz");
-  await paste(INIT_ON_ALL.replace("flotilla", program) + ADD_APP);
+  await paste(INIT_ON_ALL.replace("flotilla init", `${program} init --recovery`) + ADD_APP);
   await packRelease(shell, program);
   await runLoop(shell, SCP_LOOP, ["is set up", "is set up", "is ready"]);
 }

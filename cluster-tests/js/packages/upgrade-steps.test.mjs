@@ -50,7 +50,7 @@ async function followSteps(t, flag) {
     isRust ? `strip -o flotilla/program ${file}\n${commands.replace(" --keep-app", "")}` : commands;
   const upgrade = withProgram("$(command -v flotilla)", UPGRADE);
 
-  await paste(INIT_ON_ALL.replace("flotilla", program).replace("--app-on all", flag) + EDIT);
+  await paste(INIT_ON_ALL.replace("flotilla", program).replace("--app-on all", `${flag} --recovery`) + EDIT);
   await packRelease(shell, program);
   // The machines keep this removed setting until their upgrade.
   await paste(`sed -i '1i compatibility = "0.1.9"' flotilla/settings.toml`);
