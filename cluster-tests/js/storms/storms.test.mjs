@@ -69,7 +69,7 @@ test("a worker that is behind gets few connects, and all of them in the end", as
   const worker = await startWorker(cluster, node);
   await pause(worker.child);
   const connected = connectAll(crowd(t, 300), node);
-  await untilMetric(node, "flotilla_worker_waiting_connections", 300 - 256);
+  await untilMetric(node, "flotilla_worker_waiting_connections", 300 - 128);
   worker.child.kill("SIGCONT");
   await connected;
 });

@@ -58,6 +58,8 @@ pub(crate) struct Candidate<'a> {
     pub(crate) id: WorkerId,
     pub(crate) queue: &'a WorkerQueue,
     pub(crate) admissions: &'a Admissions,
+    /// Whether the client would have to wait for room at this worker.
+    pub(crate) is_crowded: bool,
     /// The connections that the worker will get, because it checks or keeps their requests.
     pub(crate) pending: usize,
     /// For a handshake: the worker would also get the connection, and its sockets fail.
@@ -143,7 +145,7 @@ impl Chooser {
         workers.min_by_key(|worker| {
             let queue = worker.queue;
             let is_second_choice = self.choice == WorkerChoice::Own && queue.is_remote;
-            let by_load = (is_second_choice, queue.is_crowded(), load(worker), queue.is_remote);
+            let by_load = (is_second_choice, worker.is_crowded, load(worker), queue.is_remote);
             (queue.is_leaving, choices_to_skip(worker), by_load)
         })
     }
@@ -213,6 +215,7 @@ mod tests {
             id,
             queue,
             admissions,
+            is_crowded: queue.is_crowded(),
             pending: 0,
             fails_later: false,
         })

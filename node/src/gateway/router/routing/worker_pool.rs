@@ -72,7 +72,7 @@ impl Worker {
     /// Admitted clients come first. Otherwise new handshakes would take all room before the task
     /// that places connections runs.
     pub(super) fn has_room_for_request(&self) -> bool {
-        self.queue.room_for_connects() > self.awaited.len()
+        self.queue.room_for_requests() > self.awaited.len()
     }
 
     fn is_stuck(&self) -> bool {
@@ -208,6 +208,10 @@ impl WorkerPool {
             id: it.id,
             queue: &it.queue,
             admissions: &it.admissions[kind as usize],
+            is_crowded: match kind {
+                AdmissionKind::Socket => it.queue.is_crowded(),
+                AdmissionKind::Handshake => !it.has_room_for_request(),
+            },
             pending: it.expected_connections(kind),
             fails_later: matches!(kind, AdmissionKind::Handshake)
                 && it.pending.is_used()

@@ -120,11 +120,12 @@ impl WorkerQueue {
 
     /// Whether new connections must wait, although the worker takes clients.
     pub(crate) fn is_crowded(&self) -> bool {
-        self.room_for_connects() == 0
+        self.connects >= MAX_CONNECTS
     }
 
-    pub(super) fn room_for_connects(&self) -> usize {
-        MAX_CONNECTS.saturating_sub(self.connects)
+    /// Each admitted handshake causes two more connects, so handshakes get only half of the room.
+    pub(super) fn room_for_requests(&self) -> usize {
+        (MAX_CONNECTS / 2).saturating_sub(self.connects)
     }
 
     pub(crate) fn takes_questions(&self, config: &GatewayConfig) -> bool {

@@ -193,7 +193,14 @@ fn worker_that_keeps_the_request_gets_the_connection_until_it_hangs() {
     }
 }
 
-/// Sends handshakes to a worker until it has no room. Returns their number.
+/// Fills the room of a worker with handshakes, and the rest with connects.
+fn fill(test: &mut Test, worker: WorkerId) {
+    assert_eq!(crowd(test, worker), 128);
+    test.preferred_worker = Some(worker);
+    (100..228).for_each(|sid| _ = test.socket(sid, sid, SocketStart::InMiddleware));
+}
+
+/// Sends handshakes to a worker until it has no room for them. Returns their number.
 fn crowd(test: &mut Test, worker: WorkerId) -> usize {
     let handshake = || WorkerQuestion::Handshake("{}".into());
     (0..).take_while(|_| test.router.send_question(worker, handshake(), None)).count()
@@ -203,8 +210,7 @@ fn crowd(test: &mut Test, worker: WorkerId) -> usize {
 fn handshakes_and_connects_share_the_room_of_a_worker() {
     let (mut test, keeper, served) = Test::serving(Abilities::default());
     let other = test.worker(2);
-    assert_eq!(crowd(&mut test, keeper), 256);
-    test.preferred_worker = Some(keeper);
+    fill(&mut test, keeper);
     let [waiting, leaving] = [2, 3].map(|sid| test.socket(sid, sid, SocketStart::InMiddleware));
     test.preferred_worker = Some(other);
     let passing = test.socket(4, 4, SocketStart::InMiddleware);
@@ -222,7 +228,7 @@ fn handshakes_and_connects_share_the_room_of_a_worker() {
     assert_eq!(sent, 257);
     test.command(keeper, WorkerCommand::Done(sent));
     assert_eq!(test.router.table.worker_of(waiting), Some(keeper));
-    assert_eq!(crowd(&mut test, keeper), 255);
+    assert_eq!(crowd(&mut test, keeper), 127);
 }
 
 #[test]
@@ -230,7 +236,7 @@ fn handshakes_leave_room_for_the_connections_that_wait_for_their_placement() {
     let (mut test, keeper, _) = Test::serving(Abilities::default());
     (test.preferred_worker, test.key) = (Some(keeper), Some(7));
     let [_, leaving] = [2, 3].map(|sid| test.socket(sid, sid, SocketStart::InMiddleware));
-    assert_eq!(crowd(&mut test, keeper), 254);
+    assert_eq!(crowd(&mut test, keeper), 126);
     test.close(leaving);
     assert_eq!(crowd(&mut test, keeper), 1);
 }
@@ -239,9 +245,9 @@ fn handshakes_leave_room_for_the_connections_that_wait_for_their_placement() {
 fn connection_that_waits_for_its_keeper_goes_to_another_worker_when_the_keeper_is_lost() {
     let (mut test, keeper, _) = Test::serving(Abilities::default());
     let other = test.worker(2);
-    crowd(&mut test, keeper);
-    test.preferred_worker = Some(keeper);
+    fill(&mut test, keeper);
     let socket = test.socket(2, 2, SocketStart::InMiddleware);
+    assert_eq!(test.router.table.worker_of(socket), None);
     test.crash(keeper);
     test.router.handle_second(&test.facts);
     assert_eq!(test.router.table.worker_of(socket), Some(other));
