@@ -395,7 +395,7 @@ class Rollouts(unittest.TestCase):
         with self.assertRaisesRegex(HelmError, "compatibility was removed.*--set settings.compatibility=null"):
             self.upgrade({}, "--reuse-values")
         self.assertEqual(plane.call("GET", self.stateful_set).json()["spec"], before)
-        self.upgrade({}, "--reuse-values", "--set=settings.compatibility=null")
+        self.upgrade({}, "--reset-then-reuse-values", "--set=settings.compatibility=null")
         self.assertIsNone(self.variable("COMPATIBILITY"))
 
     def test_one_node_grows_to_five_and_shrinks_to_three(self):

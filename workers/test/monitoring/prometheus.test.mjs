@@ -8,6 +8,7 @@ import { after, test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { ask, connect, next, open } from "../lib/clients.mjs";
 import { FLOTILLA, PATIENT, Process, argumentsOf, path, startCluster, until } from "../lib/cluster.mjs";
+import { untilConnected } from "../lib/connect.mjs";
 import { portReserver } from "../lib/ports.mjs";
 import { lacksSmallDisk, smallDisk } from "../lib/small-disk.mjs";
 
@@ -171,7 +172,8 @@ test("Prometheus watches the cluster of flotilla dev", async (t) => {
   await t.test("a crash loop", async () => {
     clearInterval(traffic);
     for (let count = 0; count < 3; count++) {
-      const client = await connect(t, printed(/Clients +(\S+)/), { transports: ["websocket"] });
+      // A client that arrives before the worker has to repeat its handshake.
+      const client = await untilConnected(open(t, printed(/Clients +(\S+)/), options));
       client.emit("crash");
       await until("the crash", () => worker.child.exitCode !== null);
       client.close();

@@ -80,7 +80,7 @@
   {{- range $rules }}
     {{- $key := first . }}
     {{- if and (hasKey $given $key) (regexMatch (index . 1) (toString (get $given $key))) }}
-      {{- fail (printf "the setting %s %s. With --reuse-values, add --set settings.%s=null. See the upgrade steps of 0.3.0 in CHANGELOG.md" $key (last .) $key) }}
+      {{- fail (printf "the setting %s %s. In place of --reuse-values, use --reset-then-reuse-values --set settings.%s=null. See the upgrade steps of 0.3.0 in CHANGELOG.md" $key (last .) $key) }}
     {{- end }}
   {{- end }}
 {{- end }}
