@@ -1,6 +1,6 @@
 // Exports the emitter, for processes that only emit.
 "use strict";
 
-const { Emitter } = require("./lib/emitter");
+const { Emitter } = require("./lib/emitter/emitter");
 
 module.exports = { Emitter };

@@ -4,17 +4,17 @@
 const Module = require("node:module");
 const { dirname, join } = require("node:path");
 // A request may load Socket.IO much later, and a test may have replaced the timers by then.
-require("./lib/async-context");
+require("./lib/link/async-context");
 require("./lib/timers");
 // The file of an earlier run must be gone, even if the application hangs before it loads Socket.IO.
-require("./lib/ready-file");
-const { isOfTool } = require("./lib/dev-tools");
-const { expectServer, notePackage } = require("./lib/idle-process");
-const { guardOldEmitter, noteReplacedEmitter } = require("./lib/old-senders");
+require("./lib/process/ready-file");
+const { isOfTool } = require("./lib/process/dev-tools");
+const { expectServer, notePackage } = require("./lib/process/idle-process");
+const { guardOldEmitter, noteReplacedEmitter } = require("./lib/adapters/old-senders");
 const { defaults } = require("./lib/options");
-const { packageName } = require("./lib/program");
-const { handOverBeforeListeners } = require("./lib/shutdown");
-const { hideOption } = require("./lib/trial");
+const { packageName } = require("./lib/process/program");
+const { handOverBeforeListeners } = require("./lib/process/shutdown");
+const { hideOption } = require("./lib/process/trial");
 
 /** The main file of Socket.IO 3 and 4, and of Socket.IO 2. Frameworks often have a copy of their own. */
 const MAIN_FILE = /[\\/]node_modules[\\/]socket\.io[\\/](dist|lib)[\\/]index\.js$/;
@@ -70,7 +70,7 @@ prototype.load = function (file) {
   if (isOtherCopy && isOfTool(file.replace(/node_modules[\\/]socket\.io[\\/].*$/, ""))) notePackage();
   else if (isOtherCopy) {
     const flotilla = require("./index");
-    const { replacementFor, warnOfFirstProtocol } = require("./lib/old-versions");
+    const { replacementFor, warnOfFirstProtocol } = require("./lib/process/old-versions");
     const folder = dirname(dirname(file));
     if (MAIN_FILE.test(file))
       return void Object.assign(this, { filename: file, exports: replacementFor(folder, flotilla), loaded: true });
@@ -79,7 +79,7 @@ prototype.load = function (file) {
   if (REDIS_EMITTER_FILE.test(file)) {
     noteReplacedEmitter(file);
     load.call(this, file);
-    this.exports.Emitter = require("./lib/redis-emitter").replacementOf(this.exports.Emitter);
+    this.exports.Emitter = require("./lib/emitter/redis-emitter").replacementOf(this.exports.Emitter);
     return;
   }
   hasBegunPackage ||= file === packageFile;

@@ -3,7 +3,7 @@
 
 const { readFileSync } = require("node:fs");
 const { hostname } = require("node:os");
-const { programName } = require("./program");
+const { programName } = require("./process/program");
 const { printNotice } = require("./warnings");
 
 const WORKERS_PATH = "/v1/workers";

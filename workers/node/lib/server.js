@@ -1,22 +1,22 @@
 // Socket.IO's server, with the cluster as its engine and its adapter. Without a cluster, it stays npm's own server.
 "use strict";
 
-const { ClusterAdapter } = require("./adapter");
-const { warnOfRedisMembers } = require("./adapter-members");
-const { mayBeInRequest, outsideRequests } = require("./async-context");
-const { DIRECT_OF_NAMESPACE } = require("./direct");
-const { isCalledByTool } = require("./dev-tools");
-const { Connection, identityParser } = require("./engine");
-const { notePackage, noteServer, noteStart } = require("./idle-process");
-const { KeptAdapter } = require("./kept-adapter");
-const { addLocalSessions } = require("./local-sessions");
-const { watchNest } = require("./nestjs");
+const { ClusterAdapter } = require("./calls/adapter");
+const { warnOfRedisMembers } = require("./adapters/adapter-members");
+const { mayBeInRequest, outsideRequests } = require("./link/async-context");
+const { DIRECT_OF_NAMESPACE } = require("./calls/direct");
+const { isCalledByTool } = require("./process/dev-tools");
+const { Connection, identityParser } = require("./sockets/engine");
+const { notePackage, noteServer, noteStart } = require("./process/idle-process");
+const { KeptAdapter } = require("./adapters/kept-adapter");
+const { addLocalSessions } = require("./data/local-sessions");
+const { watchNest } = require("./sockets/nestjs");
 const official = require("./official");
-const { warnOfOldEmitter } = require("./old-senders");
+const { warnOfOldEmitter } = require("./adapters/old-senders");
 const { isChosenServer, readOptions, role } = require("./options");
-const { checkAdapter } = require("./own-adapter");
-const { checkParser, createReviver } = require("./parsers");
-const { filteringAdapters } = require("./session-api");
+const { checkAdapter } = require("./adapters/own-adapter");
+const { checkParser, createReviver } = require("./process/parsers");
+const { filteringAdapters } = require("./data/session-api");
 const { setImmediate } = require("./timers");
 const { warn, warnOfIgnored } = require("./warnings");
 const { Worker } = require("./worker");
@@ -129,7 +129,7 @@ class Server extends official.Server {
     return this.#worker?.standby.isActive ?? true;
   }
 
-  /** @param {import("./presence").Handler} handler */
+  /** @param {import("./calls/presence").Handler} handler */
   onPresence(handler) {
     if (typeof handler !== "function") throw new TypeError("onPresence takes a function");
     if (this.#worker) this.#worker.presence.setHandler(handler);

@@ -3,36 +3,36 @@
 
 const { randomInt } = require("node:crypto");
 const { EventEmitter, once } = require("node:events");
-const { BacklogReports } = require("./backlog-reports");
-const { Dialer, NOT_NEEDED, urlsAfter } = require("./dialer");
-const { Dispatcher } = require("./dispatcher");
-const { Engine } = require("./engine");
-const { Fetches } = require("./fetches");
-const { noteEarlyRequest } = require("./idle-process");
-const { JobCalls } = require("./job-calls");
-const { KeptCalls, Kind } = require("./kept-calls");
-const { frameBytes } = require("./link");
+const { BacklogReports } = require("./link/backlog-reports");
+const { Dialer, NOT_NEEDED, urlsAfter } = require("./link/dialer");
+const { Dispatcher } = require("./sockets/dispatcher");
+const { Engine } = require("./sockets/engine");
+const { Fetches } = require("./calls/fetches");
+const { noteEarlyRequest } = require("./process/idle-process");
+const { JobCalls } = require("./emitter/job-calls");
+const { KeptCalls, Kind } = require("./calls/kept-calls");
+const { frameBytes } = require("./link/link");
 const { KEY_FIX, URL_FIX, WORKERS_PATH, role } = require("./options");
-const { NO_ATTACHMENTS } = require("./payload");
-const { findPreferredUrl } = require("./preferred-node");
-const { Presence } = require("./presence");
-const { ClientProxy } = require("./proxy");
-const { Questions } = require("./questions");
-const { clearReadyFile, writeReadyFile } = require("./ready-file");
-const { RoomChanges } = require("./room-changes");
-const { ServerEvents } = require("./server-events");
-const { SettingsCheck } = require("./settings-check");
-const { unwatchProcess, watchProcess } = require("./shutdown");
-const { Standby } = require("./standby");
-const { StandbyEmits } = require("./standby-emits");
-const { OLD_DATA, Takeover } = require("./takeover");
+const { NO_ATTACHMENTS } = require("./link/payload");
+const { findPreferredUrl } = require("./link/preferred-node");
+const { Presence } = require("./calls/presence");
+const { ClientProxy } = require("./handshakes/proxy");
+const { Questions } = require("./calls/questions");
+const { clearReadyFile, writeReadyFile } = require("./process/ready-file");
+const { RoomChanges } = require("./calls/room-changes");
+const { ServerEvents } = require("./calls/server-events");
+const { SettingsCheck } = require("./process/settings-check");
+const { unwatchProcess, watchProcess } = require("./process/shutdown");
+const { Standby } = require("./standby/standby");
+const { StandbyEmits } = require("./standby/standby-emits");
+const { OLD_DATA, Takeover } = require("./standby/takeover");
 const { delay } = require("./timers");
-const { writeTrialNote } = require("./trial");
-const { TWO_SERVERS, forgetUse, hasRival, noteUse } = require("./two-servers");
-const { Verdicts } = require("./verdicts");
+const { writeTrialNote } = require("./process/trial");
+const { TWO_SERVERS, forgetUse, hasRival, noteUse } = require("./process/two-servers");
+const { Verdicts } = require("./handshakes/verdicts");
 const { printNotice, warn, warnNow, warnOnce } = require("./warnings");
 
-/** @import { SocketName } from "./kept-calls" */
+/** @import { SocketName } from "./calls/kept-calls" */
 
 /** For the backlog and the kept calls together. Removals have the reserve in addition. */
 const MAX_WAITING_BYTES = 16 * 1024 * 1024;
@@ -70,7 +70,7 @@ const RESERVE_FULL = "The reserve of 4 MiB for leaves and disconnects is full, t
 
 /**
  * @param {URL} url
- * @param {import("./link").Failure} failure
+ * @param {import("./link/link").Failure} failure
  * @param {import("./options").Options} options
  * @returns {string | undefined} the fault and its fix, if another attempt cannot help
  */
@@ -137,7 +137,7 @@ class Worker {
   #welcomed;
   /** @type {{ linked: Promise<void>, ended: Promise<void>, stop: AbortController } | undefined} */
   #run;
-  /** @type {import("./proxy").ClientAddress | undefined} */
+  /** @type {import("./handshakes/proxy").ClientAddress | undefined} */
   #clientAddress;
   /** @type {URL | undefined} */
   preferredUrl;
@@ -165,7 +165,7 @@ class Worker {
     return this.#run !== undefined;
   }
 
-  /** @returns {import("./link").Link | undefined} the link, if it takes frames */
+  /** @returns {import("./link/link").Link | undefined} the link, if it takes frames */
   get link() {
     const dispatcher = this.dispatcher;
     return dispatcher?.link.isOpen && dispatcher.state !== "dialling" ? dispatcher.link : undefined;
@@ -227,7 +227,7 @@ class Worker {
 
   /**
    * Whether this server may be used although it has not started. If not, its start fails, which ends the process.
-   * @param {import("./two-servers").Use} use
+   * @param {import("./process/two-servers").Use} use
    */
   allowsUse(use) {
     if (this.isStarted || this.isStopped || !noteUse(this, use)) return true;
@@ -297,7 +297,9 @@ class Worker {
       if (!attempt || signal.aborted) return attempt?.ws.fail(NOT_NEEDED);
       const replaces = this.#lostLink?.linkId;
       const dispatcher = attempt.failure ? undefined : (this.dispatcher = new Dispatcher(this, attempt, replaces));
-      const failure = /** @type {import("./link").Failure} */ (attempt.failure ?? (await dispatcher?.link.finished));
+      const failure = /** @type {import("./link/link").Failure} */ (
+        attempt.failure ?? (await dispatcher?.link.finished)
+      );
       // The link may have moved.
       const { url } = dispatcher ?? attempt;
       const given = this.#givenUrls.get(url) ?? url;
@@ -343,7 +345,7 @@ class Worker {
 
   /**
    * @param {URL} url
-   * @param {import("./link").Welcome} welcome
+   * @param {import("./link/link").Welcome} welcome
    */
   linked(url, welcome) {
     const given = this.#givenUrls.get(url);
@@ -366,7 +368,7 @@ class Worker {
   /**
    * Called for each new link, and when a link has moved to another node.
    * @param {URL} url
-   * @param {import("./link").Welcome} welcome
+   * @param {import("./link/link").Welcome} welcome
    */
   adoptNode(url, welcome) {
     if (!this.#clientAddress || this.#hasWarnedOfLink) printNotice(`linked to the node ${welcome.node} at ${url.host}`);
@@ -392,7 +394,7 @@ class Worker {
     this.#sendBacklog();
   }
 
-  /** @param {import("./link").Welcome} welcome of a new link */
+  /** @param {import("./link/link").Welcome} welcome of a new link */
   #resend({ settled }) {
     const { keptCalls, link } = this;
     keptCalls.settle(settled);
@@ -448,7 +450,7 @@ class Worker {
 
   /**
    * Like `write`, for an effect or a removal with the number of a connected socket.
-   * @type {(handle: import("./handle").SocketHandle, frame: string, attachments: readonly Buffer[], kind: number) => boolean}
+   * @type {(handle: import("./sockets/handle").SocketHandle, frame: string, attachments: readonly Buffer[], kind: number) => boolean}
    */
   writeForSocket(handle, frame, attachments, kind) {
     if (handle.link.isOpen) return this.#send(handle.link, frame, attachments, this.#kindNow(kind), handle);
@@ -477,7 +479,7 @@ class Worker {
     return kind === Kind.EFFECT && this.dispatcher?.isImmediate ? Kind.TRANSIENT : kind;
   }
 
-  /** @type {(link: import("./link").Link, frame: string, attachments: readonly Buffer[], kind: number, socket?: SocketName) => boolean} */
+  /** @type {(link: import("./link/link").Link, frame: string, attachments: readonly Buffer[], kind: number, socket?: SocketName) => boolean} */
   #send(link, frame, attachments, kind, socket) {
     const { keptCalls } = this;
     const isKept =

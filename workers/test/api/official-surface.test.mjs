@@ -19,7 +19,7 @@ import { nextWarning, serve } from "../lib/servers.mjs";
 
 const require = createRequire(import.meta.url);
 const parser = require("socket.io-parser");
-const { checkParser, parserLimits } = require("../../node/lib/parsers.js");
+const { checkParser, parserLimits } = require("../../node/lib/process/parsers.js");
 const MSGPACK_FILE = path("../cluster-tests/js/node_modules/socket.io-msgpack-parser/index.js");
 const msgpackParser = require(MSGPACK_FILE);
 const cluster = new Cluster();

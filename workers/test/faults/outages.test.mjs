@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Server } from "@flotilla/socket.io";
-import { Fetches } from "../../node/lib/fetches.js";
+import { Fetches } from "../../node/lib/calls/fetches.js";
 import { balancer } from "../lib/balancer.mjs";
 import { ask, connect, next, open } from "../lib/clients.mjs";
 import { Cluster, path, startCluster, until, within } from "../lib/cluster.mjs";

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { PendingAcks } from "../../node/lib/pending-acks.js";
+import { PendingAcks } from "../../node/lib/sockets/pending-acks.js";
 
 for (const order of ["123", "132", "213", "231", "312", "321"]) {
   test(`acks are pending until they are sent, in the order ${order}`, () => {

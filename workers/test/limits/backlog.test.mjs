@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { WebSocketClient } from "../../node/lib/websocket.js";
+import { WebSocketClient } from "../../node/lib/link/websocket.js";
 import { until } from "../lib/cluster.mjs";
 import { admit, connectFrame, scriptedServer, sync } from "../lib/scripted-server.mjs";
 

@@ -6,8 +6,8 @@ import { once } from "node:events";
 import { createServer } from "node:net";
 import { test } from "node:test";
 import { Receiver, Sender, WebSocketServer } from "ws";
-import { FrameReader, FrameWriter, Opcode } from "../../node/lib/websocket-frames.js";
-import { WebSocketClient } from "../../node/lib/websocket.js";
+import { FrameReader, FrameWriter, Opcode } from "../../node/lib/link/websocket-frames.js";
+import { WebSocketClient } from "../../node/lib/link/websocket.js";
 import { until } from "../lib/cluster.mjs";
 
 /** Around each change of the header's size, of the mask's alignment, and of the writer's memory. */

@@ -6,7 +6,7 @@ import { createServer } from "node:http";
 import { test } from "node:test";
 import { Server } from "@flotilla/socket.io";
 import { WebSocket, WebSocketServer } from "ws";
-import { RequestCopy } from "../../node/lib/request-copy.js";
+import { RequestCopy } from "../../node/lib/handshakes/request-copy.js";
 import { ask, connect, open } from "../lib/clients.mjs";
 import { PASSES_HANDSHAKES, path, startCluster, until, untilWorkers } from "../lib/cluster.mjs";
 import { STRANGER, UPGRADE, send } from "../lib/handshakes.mjs";

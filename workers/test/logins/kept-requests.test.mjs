@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { KeptRequests } from "../../node/lib/kept-requests.js";
+import { KeptRequests } from "../../node/lib/handshakes/kept-requests.js";
 import { ask, connect, next, open } from "../lib/clients.mjs";
 import { PASSES_HANDSHAKES, startCluster, until, untilWorkers } from "../lib/cluster.mjs";
 import { untilConnected } from "../lib/connect.mjs";

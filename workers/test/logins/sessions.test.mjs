@@ -6,7 +6,7 @@ import { createServer } from "node:http";
 import { after, before, test } from "node:test";
 import { Server } from "@flotilla/socket.io";
 import { Server as OfficialServer } from "socket.io";
-import { SessionCopy } from "../../node/lib/session-copy.js";
+import { SessionCopy } from "../../node/lib/data/session-copy.js";
 import { ask, next } from "../lib/clients.mjs";
 import { Cluster, until } from "../lib/cluster.mjs";
 import { connected, serve } from "../lib/servers.mjs";

@@ -7,8 +7,8 @@ import * as fc from "fast-check";
 import { printedWarnings } from "../lib/printed-warnings.mjs";
 
 const require = createRequire(import.meta.url);
-const { SavedData, takeNotes } = require("../../node/lib/saved-data.js");
-const { Encoder } = require("../../node/lib/typed-values.js");
+const { SavedData, takeNotes } = require("../../node/lib/data/saved-data.js");
+const { Encoder } = require("../../node/lib/data/typed-values.js");
 
 const rulesOf = (maxDataBytes = 2000) => ({ maxDataBytes, hasRecovery: true });
 

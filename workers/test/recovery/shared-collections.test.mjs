@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { SavedData } from "../../node/lib/saved-data.js";
-import { CacheLookup, SharedCollections } from "../../node/lib/shared-collections.js";
+import { SavedData } from "../../node/lib/data/saved-data.js";
+import { CacheLookup, SharedCollections } from "../../node/lib/data/shared-collections.js";
 import { until } from "../lib/cluster.mjs";
 import { printedWarnings } from "../lib/printed-warnings.mjs";
 import { admit, scriptedServer, sync } from "../lib/scripted-server.mjs";

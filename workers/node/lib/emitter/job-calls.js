@@ -1,0 +1,164 @@
+// The calls of a server that has not started, as in a job: sends them to the HTTP API, or fails the exit.
+"use strict";
+
+const { role, variable } = require("../options");
+const { PushClient } = require("./push-client");
+const { PushQueue } = require("./push-queue");
+const { atMost } = require("../timers");
+const { warn, warnNow, warnOnce } = require("../warnings");
+
+/** @typedef {[string, readonly Buffer[]]} Frame with its attachments */
+
+/** How long a server that starts waits for the answer to a request that has left, so that its calls stay in order. */
+const LAST_ANSWER_MS = 500;
+/** Of the frame `emit`. */
+const VOLATILE = 1;
+const CHANGES = { sockets_join: "join", sockets_leave: "leave", sockets_disconnect: "disconnect" };
+
+const NO_PUSH_FIX = "In a job, set FLOTILLA_PUSH_URL, or use @flotilla/socket.io/emitter. Otherwise, await io.start()";
+const NO_START_FIX = "Await io.start() before the calls. In a job, use @flotilla/socket.io/emitter";
+const NEEDS_LINK_FIX = "Acks, fetchSockets() and serverSideEmit() need a worker, so await io.start() before them";
+const EARLY_EXIT_FIX = "Await io.close() before process.exit()";
+
+/** @type {Set<JobCalls>} those that have something to report, or may have */
+const watched = new Set();
+
+function reportAll() {
+  for (const calls of watched) calls.reportAtExit();
+}
+
+/**
+ * @param {Frame} frame
+ * @returns {{ name: string, namespace: string, body: string, isVolatile: boolean } | undefined} nothing for an emit with an ack
+ */
+function callOf([text, attachments]) {
+  const frame = JSON.parse(text);
+  const session = frame[0] === "where" ? frame.splice(0, 2)[1] : undefined;
+  const [kind, namespace, rooms, except, argument, , flags = 0, ask] = frame;
+  if (ask) return undefined;
+  const to = { namespace, ...(rooms.length > 0 ? { rooms } : { everyone: true }), except, session };
+  const isVolatile = (flags & VOLATILE) !== 0;
+  if (kind !== "emit") {
+    const fields = Array.isArray(argument) ? { rooms: argument } : { close: argument };
+    const name = CHANGES[/** @type {keyof typeof CHANGES} */ (kind)];
+    return { name, namespace, body: JSON.stringify({ to, ...fields }), isVolatile };
+  }
+  const [event, ...args] = argument;
+  const encoded = attachments.length > 0 ? attachments.map((bytes) => bytes.toString("base64")) : undefined;
+  // Clients have one listener for a number and for its string.
+  const fields = { to, event: String(event), args, attachments: encoded, volatile: isVolatile || undefined };
+  return { name: kind, namespace, body: JSON.stringify(fields), isVolatile };
+}
+
+class JobCalls {
+  #hasStarted = false;
+  /** @type {{ client: PushClient, queue: PushQueue } | undefined} */
+  #push;
+  #unconfirmed = 0;
+  #dropped = 0;
+  #mayHaveLostCall = false;
+  /** @type {string | undefined} why the last call has not reached the HTTP API */
+  #failure;
+  #worker;
+
+  /** @param {import("../worker").Worker} worker */
+  constructor(worker) {
+    this.#worker = worker;
+  }
+
+  /** Such a server must not reach the cluster by itself, or will soon have a link. */
+  get #isExempt() {
+    const { keepsAdapter, standbyEmits } = this.#worker.options;
+    return keepsAdapter || standbyEmits === "local" || role() === "worker";
+  }
+
+  /** Whether calls go to the HTTP API now. */
+  get isSending() {
+    if (this.#hasStarted || this.#worker.isStopped || this.#isExempt) return false;
+    return variable("FLOTILLA_PUSH_URL") !== undefined;
+  }
+
+  /**
+   * @param {Frame} frame a broadcast, or a change of a target
+   * @param {() => void} keep called if the frame has certainly had no effect, so that a link may still send it
+   * @returns {boolean} false if the HTTP API does not take this frame
+   */
+  send(frame, keep) {
+    const call = this.isSending && callOf(frame);
+    if (!call) return false;
+    /** @param {any} error */
+    const fail = (error) => {
+      if (error.happened === "unknown") {
+        this.#mayHaveLostCall = true;
+        return warn(`A call of a server that has not started may be lost. ${error.message}`);
+      }
+      this.#failure = error.message;
+      if (!this.#hasStarted)
+        warnOnce("job call", `A call of a server that has not started was not sent. ${error.message}`);
+      if (!call.isVolatile) keep();
+    };
+    try {
+      if (!this.#push) {
+        const client = new PushClient({});
+        this.#push = { client, queue: new PushQueue(client, false) };
+      }
+      const outcome = this.#push.queue.add(call.name, call.namespace, call.body, call.isVolatile);
+      this.#unconfirmed += 1;
+      outcome.then(undefined, fail).then(() => {
+        this.#unconfirmed -= 1;
+        if (this.#hasStarted && this.#unconfirmed === 0) this.#unwatch();
+      });
+    } catch (error) {
+      fail(error);
+    }
+    this.noteWaiting();
+    return true;
+  }
+
+  /** Call it for each call that has no link. */
+  noteWaiting() {
+    if (this.#hasStarted || watched.has(this)) return;
+    if (watched.size === 0) process.on("exit", reportAll);
+    watched.add(this);
+  }
+
+  noteDropped() {
+    this.#dropped += 1;
+    this.noteWaiting();
+  }
+
+  /** Resolves when each call has an outcome. After a start, a request that hangs must not delay the handover. */
+  async flush() {
+    if (!this.#hasStarted) await this.#push?.queue.flush();
+  }
+
+  /** The link takes over the calls that have not left. Returns a promise if some have no outcome yet. */
+  noteStart() {
+    this.#hasStarted = true;
+    this.#push?.client.close();
+    if (!this.#push || this.#unconfirmed === 0) return this.#unwatch();
+    const { queue } = this.#push;
+    return atMost(LAST_ANSWER_MS, queue.flush()).then(() => queue.cancelWaiting());
+  }
+
+  #unwatch() {
+    if (watched.delete(this) && watched.size === 0) process.off("exit", reportAll);
+  }
+
+  reportAtExit() {
+    const count = this.#unconfirmed + (this.#hasStarted ? 0 : this.#dropped + this.#worker.queuedCalls);
+    if (!this.#hasStarted && (count > 0 || this.#mayHaveLostCall)) process.exitCode ||= 1;
+    if (count === 0) return;
+    const subject = `${count} ${count === 1 ? "call" : "calls"} of a Socket.IO server that has not started`;
+    const outcome = this.#unconfirmed > 0 ? "may not have arrived" : "did not arrive";
+    warnNow("unsent calls", `This process exits, and ${subject} ${outcome}. ${this.#fix}`);
+  }
+
+  get #fix() {
+    if (this.#unconfirmed > 0) return EARLY_EXIT_FIX;
+    if (this.#isExempt) return NO_START_FIX;
+    return variable("FLOTILLA_PUSH_URL") ? (this.#failure ?? NEEDS_LINK_FIX) : NO_PUSH_FIX;
+  }
+}
+
+exports.JobCalls = JobCalls;

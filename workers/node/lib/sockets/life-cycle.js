@@ -1,0 +1,224 @@
+// The life of a socket in this worker: its phases, its endings, and the gate that sends, holds or drops each effect.
+"use strict";
+
+const { AsyncLocalStorage } = require("node:async_hooks");
+const { debug } = require("../debug");
+const { atMost, performance } = require("../timers");
+const { warnNow, warnOnce } = require("../warnings");
+
+/** @import { SocketHandle } from "./handle" */
+
+/** A socket passes these in rising order. */
+const Phase = {
+  ADMITTING: 0, // The middleware runs for a client that gets no packets yet, until the verdict.
+  RESUMING: 1, // Middleware and `connection` handlers run for a connected client, whose events wait until `accept`.
+  ACCEPTED: 2, // A new socket waits for the frame `connected`.
+  OPEN: 3,
+  ENDING: 4, // The `disconnect` handlers run.
+  ENDED: 5,
+};
+
+/** No worker has finished the `connection` handlers of an unserved socket. One that is taken over gets a *second run*. */
+const Origin = { NEW: 0, UNSERVED: 1, RECOVERED: 2, TAKEN_OVER: 3 };
+
+/** A client that recovers has replaced its old socket. If a client outlives the link, its socket is handed over. */
+const Cause = { REFUSED: 0, DISCONNECTED: 1, REPLACED: 2, HANDED_OVER: 3, LINK_LOST: 4 };
+
+/** @typedef {"emit" | "ack" | "rooms" | "session" | "disconnect" | "server event"} Effect "ack" includes an emit that wants one */
+
+/** A `disconnect` handler that takes longer counts as ended. */
+const MAX_HANDLER_MS = 60_000;
+/** How long a socket that returns to this worker waits for those handlers. Its client's events wait, too. */
+const RETURN_WAIT_MS = 5000;
+const LATE_CHANGE =
+  "After a seamless handover, the second run of middleware or a connection handler seems to have called socketsJoin or socketsLeave " +
+  "for other sockets after a wait. That can restore what your backend has removed. Skip the call if socket.recovered is true";
+
+/** @type {AsyncLocalStorage<{ handle: SocketHandle, phase: number }>} A timer keeps it for ever, so it counts only in that phase. */
+const context = new AsyncLocalStorage();
+/** @type {Set<SocketHandle>} An enabled context slows down each promise of the process, so it ends with the last of these. */
+const callers = new Set();
+/** @type {Map<string, Promise<void>>} the ends of async `disconnect` handlers at a handover, by socket id */
+const unfinished = new Map();
+let hasPassedGate = false;
+/** @type {SocketHandle | undefined} whose middleware or handler is on the stack, and has not waited yet */
+let immediateCaller;
+
+/**
+ * Decides what happens to a call of the application.
+ * @param {import("../worker").Worker} worker
+ * @param {Effect} effect
+ * @param {SocketHandle} [target] nothing for a call to many sockets
+ * @param {(handle: SocketHandle) => boolean | undefined} [changes] for writes; `undefined` if it does not select that socket
+ * @returns {"send" | "hold" | "drop"}
+ */
+function gate(worker, effect, target, changes) {
+  const run = callers.size > 0 ? context.getStore() : undefined;
+  const caller = run && run.phase === run.handle.phase ? run.handle : undefined;
+  // The client of a `disconnect` handler is still connected after a handover, so nobody may hear that it has left.
+  const isHandingOver = caller?.cause === Cause.HANDED_OVER && effect !== "ack";
+  if (isHandingOver || (changes && !hasPassedGate && isRepeated(effect, caller, target, changes))) {
+    debug("dropping the effect %s of a %s", effect, isHandingOver ? "disconnect handler at a handover" : "second run");
+    return "drop";
+  }
+  if (target?.cause === Cause.HANDED_OVER && target.wasServed)
+    return reachesHandedOver(target, effect) ? "send" : "drop";
+  if (target) return target.hasEnded && (effect === "emit" || effect === "ack") ? "drop" : "send";
+  if (effect === "server event") return "send";
+  if (worker.standbyEmits.isMuted) return "drop";
+  return worker.standbyEmits.mustWait ? "hold" : "send";
+}
+
+/**
+ * A job or a stream can still hold a socket that another worker has by now. Only a lingering link reaches that socket.
+ * @param {SocketHandle} handle
+ * @param {Effect} effect
+ */
+function reachesHandedOver({ dispatcher, link, worker }, effect) {
+  // Shutdown code disconnects its own sockets, which must not undo their handover.
+  if (link.isLingering && link.isOpen && !dispatcher.placement && effect !== "disconnect") return true;
+  if (worker.isStopped && (!worker.link || dispatcher.placement)) worker.warnOfLostCall();
+  else
+    warnNow(
+      "handed over",
+      "A call on a socket was dropped, because the socket was handed over. To reach it, use io.to(socket.id)",
+    );
+  return false;
+}
+
+/**
+ * Whether an emit on a socket of a stopped worker is dropped. Its timers would double the messages of the next worker.
+ * @param {SocketHandle} handle
+ */
+function dropsLateEmit({ cause, dispatcher, link, worker }) {
+  const isHeard = cause === Cause.HANDED_OVER && link.isLingering && link === worker.link;
+  if (!isHeard || performance.now() < dispatcher.stoppedAt + worker.options.drainTimeout) return false;
+  warnNow(
+    "late emit",
+    "This stopped worker still emits on a socket that it has handed over, and FLOTILLA_WORKER_DRAIN_TIMEOUT has passed. Such emits are dropped. " +
+      "A stop runs no disconnect handler, so clear the socket's timers at SIGTERM, or call process.exit() after `await io.close()`. " +
+      "For an emit that must arrive, use io.to(socket.id)",
+  );
+  return true;
+}
+
+/** @param {SocketHandle} handle */
+const isInSecondRun = ({ origin, phase }) => origin === Origin.TAKEN_OVER && phase === Phase.RESUMING;
+
+/**
+ * The writes of a second run would restore the rooms and session values that the backend has removed since the first.
+ * The caller alone cannot decide: the callbacks of a database driver can have the context of any earlier call.
+ * @param {Effect} effect
+ * @param {SocketHandle | undefined} caller
+ * @param {SocketHandle | undefined} target
+ * @param {(handle: SocketHandle) => boolean | undefined} changes
+ */
+function isRepeated(effect, caller, target, changes) {
+  const handle = target ?? caller;
+  if (!handle || !isInSecondRun(handle)) return false;
+  const isChange = changes(handle);
+  if (isChange === undefined) {
+    if (immediateCaller !== handle) warnOnce("second run: others", LATE_CHANGE);
+    return immediateCaller === handle;
+  }
+  // Other code cannot find a socket that is in the middleware.
+  if (caller === handle || !handle.socket.connected) return true;
+  if (isChange) {
+    warnOnce(
+      `second run: ${effect}`,
+      `After a seamless handover, code outside the awaited connection handler has changed the ${effect} of a socket. That can restore what your backend has removed. ` +
+        "If the write comes from a callback of the connection handler, use await there, or skip the write if socket.recovered is true",
+    );
+  }
+  return false;
+}
+
+/** @param {() => void} apply makes writes that count even in a second run */
+function behindGate(apply) {
+  const before = hasPassedGate;
+  hasPassedGate = true;
+  try {
+    apply();
+  } finally {
+    hasPassedGate = before;
+  }
+}
+
+/**
+ * Runs middleware or handlers of a socket, so that the gate knows their caller where that matters.
+ * @template T
+ * @param {SocketHandle} handle
+ * @param {() => T} run
+ */
+function runFor(handle, run) {
+  if (!isInSecondRun(handle) && handle.phase !== Phase.ENDING) return run();
+  callers.add(handle);
+  immediateCaller = handle;
+  try {
+    return context.run({ handle, phase: handle.phase }, run);
+  } finally {
+    immediateCaller = undefined;
+  }
+}
+
+/** @type {(handle: SocketHandle, phase: number) => void} */
+function enter(handle, phase) {
+  handle.phase = phase;
+  if (callers.delete(handle) && callers.size === 0) context.disable();
+}
+
+/**
+ * Ends a socket. Only the first call counts.
+ * @param {SocketHandle} handle
+ * @param {number} cause
+ * @param {{ reason?: string, refusal?: object }} [details] no reason if Socket.IO runs the `disconnect` handlers itself
+ */
+function end(handle, cause, { reason, refusal = { message: "The socket has ended" } } = {}) {
+  if (handle.hasEnded) return;
+  // The node holds back the whole connection until it has a verdict. After a handover, the next worker gives it.
+  if (!handle.hasVerdict && cause !== Cause.HANDED_OVER) handle.send("refuse", refusal);
+  handle.cause = cause;
+  enter(handle, Phase.ENDING);
+  handle.unregister();
+  if (cause === Cause.HANDED_OVER && handle.socket?.connected) return handOver(handle);
+  try {
+    if (reason !== undefined) handle.socket?._onclose(reason);
+  } finally {
+    enter(handle, Phase.ENDED);
+  }
+}
+
+/**
+ * Only a worker that lives on must release its records and timers, so one that stops runs no `disconnect` handler.
+ * @param {SocketHandle} handle
+ */
+function handOver(handle) {
+  const { id, socket, worker } = handle;
+  /** @type {(event: string, ...args: unknown[]) => void} */
+  socket.emitReserved = (event, ...args) => {
+    for (const listener of socket.rawListeners(event)) handle.extendPhase(listener.apply(socket, args));
+  };
+  try {
+    if (!worker.isStopped) runFor(handle, () => socket._onclose("handover"));
+  } finally {
+    delete socket.emitReserved;
+    socket._forget();
+    const ended = handle.phaseHandlers(MAX_HANDLER_MS)?.then(() => {
+      if (unfinished.get(id) === ended) unfinished.delete(id);
+      enter(handle, Phase.ENDED);
+    });
+    if (ended) unfinished.set(id, ended);
+    else enter(handle, Phase.ENDED);
+  }
+}
+
+/**
+ * The same socket can return to this worker on its next link. A late handler would then remove the new records.
+ * @param {string} id
+ */
+function unfinishedDisconnect(id) {
+  const ended = unfinished.get(id);
+  return ended && atMost(RETURN_WAIT_MS, ended);
+}
+
+module.exports = { Cause, Origin, Phase, behindGate, dropsLateEmit, end, enter, gate, runFor, unfinishedDisconnect };
