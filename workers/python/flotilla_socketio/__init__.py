@@ -31,10 +31,10 @@ from flotilla_worker import (
 )
 
 from . import patching, settings
+from .adapters.queues import MANAGERS
 from .async_server import ASGIApp, AsyncServer
 from .base_server import BaseServer
-from .launch import COMMAND, launch
-from .queues import MANAGERS
+from .process.launch import COMMAND, launch
 from .threaded_server import Server, WSGIApp
 
 __all__ = [

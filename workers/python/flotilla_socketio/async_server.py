@@ -11,27 +11,28 @@ from typing import Any
 from socketio import asgi, async_server  # type: ignore[import-untyped]
 
 from flotilla_worker import ConfigurationError
-from flotilla_worker.batch import without_blocking
-from flotilla_worker.emit_runs import EmitRuns
-from flotilla_worker.link import Uplink
-from flotilla_worker.payload import target_rooms
-from flotilla_worker.session import Filter
+from flotilla_worker.calls.emit_runs import EmitRuns
+from flotilla_worker.data.session import Filter
+from flotilla_worker.emitter.batch import without_blocking
+from flotilla_worker.link.link import Uplink
+from flotilla_worker.link.payload import target_rooms
 from flotilla_worker.settings import NODE_WAIT
 
-from . import fronts, outermost, process, two_servers
 from .base_server import BaseServer, prepare
-from .bridge import Bridge
-from .client_connections import kept_from_children
-from .environ import separate_underscores
-from .launch import launch
-from .listeners import Listener
-from .presence import AsyncPresence
-from .proxy import LINK_WAIT, AsyncProxy
-from .replay import current_copy
-from .sessions import Session
+from .calls.bridge import Bridge
+from .calls.presence import AsyncPresence
+from .data.sessions import Session
+from .handshakes import fronts
+from .handshakes.environ import separate_underscores
+from .handshakes.proxy import LINK_WAIT, AsyncProxy
+from .handshakes.replay import current_copy
+from .process import outermost, process, two_servers
+from .process.client_connections import kept_from_children
+from .process.launch import launch
+from .process.listeners import Listener
+from .process.signals import Service, hold
 from .settings import has_cluster, log, role
-from .signals import Service, hold
-from .tasks import Tasks
+from .sockets.tasks import Tasks
 
 Message = dict[str, Any]
 # Seconds for which an emit lets the link and other handlers run. One iteration of the loop would not be enough.
@@ -133,7 +134,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
     def attach(self, app: Any, socketio_path: str = "socket.io") -> None:
         super().attach(app, socketio_path)
         if self.bridge and self.async_mode == "aiohttp":
-            from .aiohttp_replay import aiohttp_replay
+            from .handshakes.aiohttp_replay import aiohttp_replay
 
             path = f"/{socketio_path.strip('/')}/"
             resource = next(resource for resource in app.router.resources() if resource.canonical == path)

@@ -9,22 +9,22 @@ from typing import Any
 from socketio import exceptions  # type: ignore[import-untyped]
 
 from flotilla_worker import AsyncEmitter, Emitter
-from flotilla_worker.batch import Batch
-from flotilla_worker.session import Filter, checked_filter, matches
+from flotilla_worker.data.session import Filter, checked_filter, matches
+from flotilla_worker.emitter.batch import Batch
 
-from . import process, two_servers, unsent_calls
-from .bridge import Bridge, Runner
-from .engine_sockets import ALWAYS_EMPTY, EngineSockets
-from .kept_manager import KeptManager, is_queue
-from .launch import launch
+from .adapters.kept_manager import KeptManager, is_queue
+from .adapters.queues import ManagerMembers, attach
+from .adapters.replaced_manager import check_manager, route_calls, show_through
+from .calls.bridge import Bridge, Runner
+from .data.sessions import Session
+from .handshakes.proxy import client_url
 from .options import option_warnings
-from .proxy import client_url
-from .queues import ManagerMembers, attach
-from .replaced_manager import check_manager, route_calls, show_through
-from .serializers import json_module
-from .sessions import Session
+from .process import process, two_servers, unsent_calls
+from .process.launch import launch
+from .process.serializers import json_module
+from .process.versions import name_warnings, version_warnings
 from .settings import has_cluster, has_push, keeps_adapter, log, session_keys
-from .versions import name_warnings, version_warnings
+from .sockets.engine_sockets import ALWAYS_EMPTY, EngineSockets
 
 # Without a cluster: seconds between two looks at a client's queue.
 QUEUE_INTERVAL = 0.002

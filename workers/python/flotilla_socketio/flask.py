@@ -19,14 +19,14 @@ from flask_socketio import emit as original_emit
 from flask_socketio import send as original_send
 
 import flotilla_socketio
-from flotilla_worker.batch import Batch
-from flotilla_worker.members import RoomMember
-from flotilla_worker.presence import P, PresenceEvent, PresenceHandler, check_handler
-from flotilla_worker.session import Filter
+from flotilla_worker.calls.members import RoomMember
+from flotilla_worker.calls.presence import P, PresenceEvent, PresenceHandler, check_handler
+from flotilla_worker.data.session import Filter
+from flotilla_worker.emitter.batch import Batch
 
-from . import fronts
-from .environ import Environ
-from .flask_sessions import open_session
+from .data.flask_sessions import open_session
+from .handshakes import fronts
+from .handshakes.environ import Environ
 from .threaded_server import is_test_request
 
 __all__ = [

@@ -6,8 +6,8 @@ from typing import Any
 from engineio.base_server import BaseServer as EngineServer  # type: ignore[import-untyped]
 from socketio.base_server import BaseServer as SocketServer  # type: ignore[import-untyped]
 
-from .parser_limits import parser_limits
-from .serializers import msgpack_base
+from .process.parser_limits import parser_limits
+from .process.serializers import msgpack_base
 
 Options = dict[str, Any]
 

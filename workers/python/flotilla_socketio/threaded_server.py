@@ -12,25 +12,26 @@ from weakref import WeakValueDictionary
 from socketio import middleware, server  # type: ignore[import-untyped]
 
 from flotilla_worker import ConfigurationError
-from flotilla_worker.payload import target_rooms
-from flotilla_worker.session import Filter
+from flotilla_worker.data.session import Filter
+from flotilla_worker.link.payload import target_rooms
 from flotilla_worker.settings import NODE_WAIT
 
-from . import fronts, outermost, process, two_servers, web_servers, wrappers
 from .base_server import BaseServer, prepare
-from .blocking_link import BlockingUplink, park_in_child
-from .bridge import Bridge
-from .client_connections import kept_from_children
-from .environ import Environ
-from .launch import launch
+from .calls.bridge import Bridge
+from .calls.presence import BlockingPresence
+from .data.sessions import Session
+from .handshakes import fronts
+from .handshakes.environ import Environ
+from .handshakes.proxy import LINK_WAIT, BlockingProxy
+from .handshakes.wsgi_replay import answer_copy, copy_in, wsgi_replay
+from .link.blocking_link import BlockingUplink, park_in_child
 from .options import parameters
-from .presence import BlockingPresence
-from .proxy import LINK_WAIT, BlockingProxy
-from .sessions import Session
+from .process import outermost, process, two_servers, web_servers, wrappers
+from .process.client_connections import kept_from_children
+from .process.launch import launch
+from .process.signals import Service, hold
 from .settings import has_cluster, role
-from .signals import Service, hold
-from .threads import Threads, run_blocking
-from .wsgi_replay import answer_copy, copy_in, wsgi_replay
+from .sockets.threads import Threads, run_blocking
 
 # Seconds for which an emit lets the other greenlets run.
 EMIT_PAUSE = 0.01

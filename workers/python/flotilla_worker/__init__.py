@@ -1,13 +1,13 @@
 """Handles the Socket.IO events of a Flotilla cluster with asyncio."""
 
-from .dispatcher import RefusedError
-from .emitter import AsyncEmitter, Emitter
-from .members import RoomMember
-from .presence import PresenceEvent
-from .push import PushError
-from .refusals import ClusterError
+from .calls.members import RoomMember
+from .calls.presence import PresenceEvent
+from .calls.refusals import ClusterError
+from .emitter.emitter import AsyncEmitter, Emitter
+from .emitter.push import PushError
 from .settings import ConfigurationError, worker_name
-from .socket import Socket
+from .sockets.dispatcher import RefusedError
+from .sockets.socket import Socket
 from .worker import Worker
 
 __all__ = [

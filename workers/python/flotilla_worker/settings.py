@@ -13,16 +13,16 @@ from urllib.parse import urlsplit
 
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
-from .kept_calls import KeptCalls
-from .namespaces import Namespaces
-from .packet_limits import PacketLimits
-from .payload import to_json
-from .preferred_node import find_preferred_url
-from .ready_file import ready_file
-from .takeover import OLD_DATA, Takeover
+from .calls.kept_calls import KeptCalls
+from .calls.packet_limits import PacketLimits
+from .link.payload import to_json
+from .link.preferred_node import find_preferred_url
+from .process.ready_file import ready_file
+from .sockets.namespaces import Namespaces
+from .standby.takeover import OLD_DATA, Takeover
 
 if TYPE_CHECKING:
-    from .liveness import Liveness
+    from .link.liveness import Liveness
 
 # Equal to the version in pyproject.toml.
 VERSION = "0.3.0"

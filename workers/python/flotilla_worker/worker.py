@@ -6,24 +6,24 @@ import signal
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
-from .confirmations import Confirmation, Confirmations
-from .dispatcher import Dispatcher, Handler
-from .emit_runs import EmitRuns
-from .fetches import Fetches, Rows
-from .life import Effect, Fate, fate
-from .link import Uplink
-from .link_core import Node
-from .link_reports import LinkReports
-from .members import Members, RoomMember, member_rooms, wait_with_asyncio
-from .namespaces import Namespaces, check_namespace
-from .outbox import Outbox
-from .packet_limits import PacketLimits
-from .payload import DIRECT, Payload, emit_frame, encode_args, encode_frame, room_names
-from .presence import P, Presence, check_handler
-from .program import program_name
-from .session import Filter, filtered
+from .calls.confirmations import Confirmation, Confirmations
+from .calls.emit_runs import EmitRuns
+from .calls.fetches import Fetches, Rows
+from .calls.members import Members, RoomMember, member_rooms, wait_with_asyncio
+from .calls.packet_limits import PacketLimits
+from .calls.presence import P, Presence, check_handler
+from .data.session import Filter, filtered
+from .link.link import Uplink
+from .link.link_core import Node
+from .link.link_reports import LinkReports
+from .link.outbox import Outbox
+from .link.payload import DIRECT, Payload, emit_frame, encode_args, encode_frame, room_names
+from .process.program import program_name
 from .settings import STOP_SIGNALS, Nodes, log
-from .standby_emits import StandbyEmits
+from .sockets.dispatcher import Dispatcher, Handler
+from .sockets.life import Effect, Fate, fate
+from .sockets.namespaces import Namespaces, check_namespace
+from .standby.standby_emits import StandbyEmits
 
 H = TypeVar("H", bound=Handler)
 Rooms = str | int | Iterable[str | int]

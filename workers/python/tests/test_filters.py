@@ -4,8 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from flotilla_socketio.private_keys import PrivateKeys
-from flotilla_worker.session import matches
+from flotilla_socketio.data.private_keys import PrivateKeys
+from flotilla_worker.data.session import matches
 
 
 @pytest.mark.parametrize(

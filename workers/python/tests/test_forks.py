@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from flotilla_worker import forks
+from flotilla_worker.process import forks
 
 Pair = tuple[socket.socket, socket.socket]
 pytestmark = pytest.mark.skipif(not hasattr(os, "fork"), reason="this system cannot fork")

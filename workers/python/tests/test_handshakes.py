@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 import socketio
 
-from flotilla_socketio import kept_requests
-from flotilla_socketio.kept_requests import KeptRequests
+from flotilla_socketio.handshakes import kept_requests
+from flotilla_socketio.handshakes.kept_requests import KeptRequests
 from flotilla_socketio.options import connection_options
 
 

@@ -6,12 +6,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from flotilla_worker.connect_frame import Connect
-from flotilla_worker.outbox import Outbox
-from flotilla_worker.payload import DIRECT, emit_frame, encode_args, encode_frame
-from flotilla_worker.session import filtered
+from flotilla_worker.data.session import filtered
+from flotilla_worker.link.connect_frame import Connect
+from flotilla_worker.link.outbox import Outbox
+from flotilla_worker.link.payload import DIRECT, emit_frame, encode_args, encode_frame
 from flotilla_worker.settings import log
-from flotilla_worker.standby_emits import StandbyEmits
+from flotilla_worker.standby.standby_emits import StandbyEmits
 
 MIB = "x" * 2**20
 

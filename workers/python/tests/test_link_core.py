@@ -4,8 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from flotilla_worker.kept_calls import KeptCalls
-from flotilla_worker.link_core import REPORT_SECONDS, RESTART_SECONDS, LinkCore, Node
+from flotilla_worker.calls.kept_calls import KeptCalls
+from flotilla_worker.link.link_core import REPORT_SECONDS, RESTART_SECONDS, LinkCore, Node
 
 
 class Link:

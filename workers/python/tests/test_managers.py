@@ -7,9 +7,9 @@ import pytest
 import socketio
 
 from flotilla_socketio import ConfigurationError, Server
-from flotilla_socketio.queues import MANAGERS, attach, warn_of_member
-from flotilla_socketio.registry import Registry
-from flotilla_socketio.replaced_manager import ServerCalls, choose_route, route_calls, show_through
+from flotilla_socketio.adapters.queues import MANAGERS, attach, warn_of_member
+from flotilla_socketio.adapters.replaced_manager import ServerCalls, choose_route, route_calls, show_through
+from flotilla_socketio.sockets.registry import Registry
 
 # No test connects to these addresses.
 QUEUE_URL = "redis://127.0.0.1:1"

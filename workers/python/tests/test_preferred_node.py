@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from flotilla_worker.kept_calls import KeptCalls
-from flotilla_worker.namespaces import Namespaces
-from flotilla_worker.preferred_node import find_preferred_url
+from flotilla_worker.calls.kept_calls import KeptCalls
+from flotilla_worker.link.preferred_node import find_preferred_url
 from flotilla_worker.settings import Nodes, log
+from flotilla_worker.sockets.namespaces import Namespaces
 
 FIRST = "ws://a:6001/v1/workers"
 SECOND = "ws://a:6002/v1/workers"

@@ -7,17 +7,17 @@ from pathlib import Path
 
 import pytest
 
-from flotilla_worker.program import MAX_BYTES, program_name
+from flotilla_worker.process.program import MAX_BYTES, program_name
 
 FILES = {
-    "shared.py": "from flotilla_worker.program import program_name\nprint(program_name())",
+    "shared.py": "from flotilla_worker.process.program import program_name\nprint(program_name())",
     "chat.py": "import shared",
     "admin.py": "import shared",
     "run.py": "import launcher\nlauncher.load('chat')",
     "rooms/__init__.py": "",
     "rooms/asgi.py": "import shared",
     "site-packages/launcher.py": "import importlib\ndef load(name): importlib.import_module(name)",
-    "site-packages/installed.py": "from flotilla_worker.program import program_name\nprint(program_name())",
+    "site-packages/installed.py": "from flotilla_worker.process.program import program_name\nprint(program_name())",
 }
 BY_PATH = """
 import importlib.util

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flotilla_socketio.proxy import ClientPort, forwarded_headers
+from flotilla_socketio.handshakes.proxy import ClientPort, forwarded_headers
 
 
 def headers_for(**environ: str) -> dict[str, str]:

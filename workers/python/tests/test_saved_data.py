@@ -6,9 +6,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from flotilla_worker.connect_frame import Connect
-from flotilla_worker.outbox import Outbox
-from flotilla_worker.socket import LinkParts, Socket
+from flotilla_worker.link.connect_frame import Connect
+from flotilla_worker.link.outbox import Outbox
+from flotilla_worker.sockets.socket import LinkParts, Socket
 
 NOT_JSON = object()
 UNSAVED = ["data_unsaved", 1]

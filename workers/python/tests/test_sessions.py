@@ -2,7 +2,7 @@
 
 import pytest
 
-from flotilla_socketio import sessions
+from flotilla_socketio.data import sessions
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 
 from flotilla_worker import Worker
-from flotilla_worker.link_core import Node
-from flotilla_worker.outbox import Outbox
+from flotilla_worker.link.link_core import Node
+from flotilla_worker.link.outbox import Outbox
 
 WELCOME = {"node": "a", "settled": 0}
 SOCKETS = [(1, "/", []), (2, "/", ["staff"]), (3, "/chat", [])]

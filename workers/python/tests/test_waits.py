@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from flotilla_socketio.threads import Progress
+from flotilla_socketio.sockets.threads import Progress
 
 
 def start(wait):

@@ -4,7 +4,7 @@ import asyncio
 import time
 
 import flotilla_socketio as socketio
-from flotilla_worker.outbox import FULL_BYTES
+from flotilla_worker.link.outbox import FULL_BYTES
 
 sio = socketio.AsyncServer(async_mode="asgi")
 stopped: set[str] = set()

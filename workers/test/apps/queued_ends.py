@@ -4,7 +4,7 @@ import asyncio
 import os
 
 import flotilla_socketio as socketio
-from flotilla_worker import link_core
+from flotilla_worker.link import link_core
 
 MODE = os.environ["MODE"]
 HANDLER_SECONDS = float(os.environ["HANDLER_SECONDS"])

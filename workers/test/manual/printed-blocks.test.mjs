@@ -77,7 +77,7 @@ test("the block of a Node.js worker, for a node with and without recovery", () =
 
 test("the block of a Python worker", () => {
   const code = `from types import SimpleNamespace
-from flotilla_socketio.settings_check import *
+from flotilla_socketio.process.settings_check import *
 timeout = worker_timeout(SimpleNamespace(ping_interval=1, ping_timeout=300), {"timeout_ms": 1, "settings": {}})
 print(block_of([Setting(PARSER, "msgpack"), *path_setting(["/li ve/é/"], DEFAULT_PATH), *timeout]))`;
   const { stdout, stderr } = spawnSync(path(".venv/bin/python"), ["-c", code], {

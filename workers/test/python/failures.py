@@ -11,7 +11,7 @@ from starlette.exceptions import HTTPException
 from werkzeug.exceptions import ServiceUnavailable, Unauthorized
 
 from flotilla_worker import ClusterError
-from flotilla_worker.failures import should_retry
+from flotilla_worker.sockets.failures import should_retry
 
 
 def like(module, *names, **attributes):

@@ -56,7 +56,7 @@ emitter.emit("end")`;
 import asyncio, os
 import flotilla_socketio as socketio
 from flotilla_socketio.flask import SocketIO
-from flotilla_worker.push import PushClient
+from flotilla_worker.emitter.push import PushClient
 ann, requests, call = os.environ["ANN"], [], PushClient.call
 PushClient.call = lambda *args: (requests.append(args[1]), call(*args))[1]
 for job in socketio.Emitter(), socketio.RedisManager("redis://", write_only=True), SocketIO(message_queue="redis://"):

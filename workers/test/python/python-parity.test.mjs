@@ -148,7 +148,8 @@ import inspect, tomllib
 from packaging.requirements import Requirement
 import socketio
 import flotilla_socketio
-from flotilla_socketio import options, versions
+from flotilla_socketio import options
+from flotilla_socketio.process import versions
 assert not options.unknown_options(), options.unknown_options()
 
 for name in "Server", "AsyncServer":

@@ -7,7 +7,7 @@ import { runJob } from "./push.mjs";
 test("a garbage collection during a look at the stacks does not hang the process", async (t) => {
   const code = `
 import gc, threading
-from flotilla_socketio import web_servers
+from flotilla_socketio.process import web_servers
 
 gc.freeze()
 for look in (web_servers.is_importing, web_servers.of_process):

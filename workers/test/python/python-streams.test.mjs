@@ -183,8 +183,8 @@ describe("with a scripted node", { concurrency: 3 }, () => {
 
 test("session writes that return to an earlier value do not stay, and hide no change from elsewhere", async (t) => {
   const code = `
-from flotilla_worker import session
-from flotilla_worker.session import SessionCopy
+from flotilla_worker.data import session
+from flotilla_worker.data.session import SessionCopy
 
 def kept(copy):
     return sum(map(len, copy._unconfirmed.values()))
@@ -234,8 +234,8 @@ assert kept(copy) == 1`;
 test("a task that a handler starts at a handover does not lose its effects for ever", async (t) => {
   const code = `
 import contextvars
-from flotilla_worker import dropped_effects
-from flotilla_worker.dropped_effects import TASK_SECONDS, dropping_effects, drops_effects
+from flotilla_worker.sockets import dropped_effects
+from flotilla_worker.sockets.dropped_effects import TASK_SECONDS, dropping_effects, drops_effects
 
 with dropping_effects():
     task = contextvars.copy_context()

@@ -24,7 +24,7 @@ from urllib.parse import parse_qs  # noqa: E402
 import socketio  # noqa: E402
 
 if "LOW_LIMITS" in os.environ:
-    from flotilla_socketio import running_handshakes
+    from flotilla_socketio.handshakes import running_handshakes
 
     running_handshakes.RESPONSE_TIMEOUT, running_handshakes.MAX_THREADS = 2, 2
 

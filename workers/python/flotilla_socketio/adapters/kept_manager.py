@@ -1,0 +1,246 @@
+"""With FLOTILLA_ADAPTER=keep, a worker also stays a member of the application's message queue, such as Redis.
+
+Each call goes to the cluster and to the queue. A call from the queue goes only to this worker's sockets.
+"""
+
+import asyncio
+import itertools
+import math
+import threading
+import time
+import uuid
+from collections.abc import Callable, Coroutine, Hashable
+from contextvars import ContextVar
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import socketio  # type: ignore[import-untyped]
+from socketio.async_pubsub_manager import AsyncPubSubManager  # type: ignore[import-untyped]
+
+from flotilla_worker import ConfigurationError
+from flotilla_worker.link.payload import room_name
+
+from ..settings import log
+from ..sockets.threads import run_blocking
+
+if TYPE_CHECKING:
+    from ..calls.bridge import Bridge
+
+Message = dict[str, Any]
+Callback = Callable[..., object] | None
+
+# The copy of a call for old servers has this key. They ignore the key, and workers drop such a copy.
+SERVED = "flotilla_served"
+REPORT_SECONDS = 60
+STILL_SENDS = "an old server or emitter still sends, so FLOTILLA_ADAPTER=keep is still needed"
+NO_QUEUE = (
+    "FLOTILLA_ADAPTER is keep, but the server has no message queue, so its clients would miss the packets of old "
+    "servers. Pass it the client_manager or message_queue of those servers, or remove the variable"
+)
+
+# Whether the manager is publishing such a copy.
+is_served = ContextVar("flotilla_is_served", default=False)
+
+
+def is_queue(manager: object) -> bool:
+    return isinstance(manager, socketio.PubSubManager | AsyncPubSubManager)
+
+
+def is_running(listener: Any) -> bool:
+    """For a task, a thread or a greenlet. python-engineio wraps a greenlet of eventlet."""
+    if isinstance(listener, asyncio.Future):
+        return not listener.done() and not listener.get_loop().is_closed()
+    if isinstance(listener, threading.Thread):
+        return listener.is_alive()
+    return not getattr(getattr(listener, "g", listener), "dead", True)
+
+
+def describe(message: Message) -> str:
+    """Clients can choose the names, so they are quoted and cut."""
+    fields = [
+        f"{key} {message[key]!r:.100}" for key in ("event", "room", "sid", "namespace") if message.get(key) is not None
+    ]
+    return f"{message['method']} with {', '.join(fields)}"
+
+
+class KeptManager:
+    """The application's manager still writes and reads all messages, because their format depends on its version."""
+
+    def __init__(self, bridge: "Bridge", manager: Any) -> None:
+        self.bridge, self._manager = bridge, manager
+        self._reported_at = -math.inf
+        self._is_listening = False
+        self._ack_ids = itertools.count(1)
+        self._callbacks_lock = threading.Lock()
+        # An application's factory can give one manager to several servers in turn.
+        self._class = getattr(manager, "_flotilla_class", type(manager))
+        # In the new class, this base comes between `PubSubManager` and `Manager`, and so gets the decoded emits.
+        plain = socketio.AsyncManager if bridge.server.is_asyncio_based() else socketio.Manager
+        own = {
+            "emit": self._as_method(self._deliver),
+            "enter_room": self._as_method(partial(self._change_own_room, "join")),
+            "leave_room": self._as_method(partial(self._change_own_room, "leave")),
+            "_generate_ack_id": staticmethod(self._add_callback),
+        }
+        base = type("OwnSockets", (plain,), own)
+        calls = ("emit", "enter_room", "leave_room", "close_room", "disconnect")
+        members = {f"_handle_{call}": self._as_method(self._receive) for call in calls}
+        members |= {"_publish": staticmethod(self._mark_and_publish), "_flotilla_class": self._class}
+        members["initialize"] = staticmethod(self._initialize)
+        manager.__class__ = type(self._class.__name__, (self._class, base), members)
+        manager.set_server(bridge.server)
+        bridge.registry.mirror_into(manager)
+
+    def _as_method(self, work: Callable[..., Coroutine[Any, Any, None]]) -> object:
+        if self.bridge.server.is_asyncio_based():
+            return staticmethod(work)
+        return staticmethod(lambda *args, **options: run_blocking(work(*args, **options)))
+
+    def _initialize(self) -> None:
+        """An application may start the listener itself. A second one would deliver each message twice."""
+        if not is_running(getattr(self._manager, "thread", None)):
+            self._class.initialize(self._manager)
+
+    def listen(self) -> None:
+        # A server can start again. Its listener has ended only if its event loop has.
+        listener = getattr(self._manager, "thread", None)
+        if self._is_listening and not (isinstance(listener, asyncio.Future) and listener.done()):
+            return
+        self._is_listening = True
+        # Forked workers would share the id, and take each other's messages for their own.
+        self._manager.host_id = uuid.uuid4().hex
+        try:
+            self._manager.initialize()
+        except RuntimeError as error:
+            raise ConfigurationError(f"FLOTILLA_ADAPTER is keep, but the message queue fails: {error}") from error
+
+    async def _receive(self, message: Message) -> None:
+        if is_served.get() or not self._is_worker or self.bridge.kept is not self:
+            return
+        if message.get(SERVED):
+            return await self._catch_up(message)
+        if time.monotonic() - self._reported_at >= REPORT_SECONDS:
+            self._reported_at = time.monotonic()
+            log.warning("%s: %s", STILL_SENDS, describe(message))
+        bridge, sid, room = self.bridge, message.get("sid"), message.get("room")
+        namespace = message.get("namespace") or "/"
+        match message["method"]:
+            case "emit":
+                await bridge.runner.call(self._class._handle_emit, self._manager, message)
+            case "close_room":
+                for socket in bridge.registry.participants(namespace, [room]):
+                    bridge.change_room("leave", socket.sid, room, namespace, None, writes_early=False)
+            case "disconnect" if bridge.registry.get(sid, namespace):
+                await bridge.disconnect(sid, namespace, None)
+            case "enter_room" | "leave_room" as call if bridge.registry.get(sid, namespace):
+                kind = "join" if call == "enter_room" else "leave"
+                bridge.change_room(kind, sid, room, namespace, None, writes_early=False)
+
+    async def _catch_up(self, message: Message) -> None:
+        """Holds the queue back until this worker knows of a change of rooms that another worker has awaited.
+
+        Otherwise the sender's next emit could overtake that change, if it goes through an old emitter.
+        """
+        registry, namespace, room = self.bridge.registry, message.get("namespace") or "/", message.get("room")
+        match message["method"]:
+            case "close_room":
+                for member in registry.participants(namespace, [room]):
+                    if room_name(room) in member.rooms:
+                        await self.bridge.catch_up(member)
+            case "enter_room" | "leave_room" as call if socket := registry.get(message.get("sid"), namespace):
+                if (room_name(room) in socket.rooms) != (call == "enter_room"):
+                    await self.bridge.catch_up(socket)
+
+    async def _change_own_room(self, kind: str, sid: str, namespace: str, room: object, eio_sid: object = None) -> None:
+        """For an application that calls its manager itself."""
+        if not is_served.get():
+            self.bridge.change_room(kind, sid, room, namespace, None)
+
+    async def _deliver(
+        self,
+        event: str,
+        data: object,
+        namespace: str | None,
+        room: object = None,
+        skip_sid: object = None,
+        callback: Callback = None,
+        **_others: object,
+    ) -> None:
+        if is_served.get():
+            return
+        rooms = room if isinstance(room, list | tuple) else [room]
+        skip = skip_sid if isinstance(skip_sid, list) else [skip_sid]
+        sockets = self.bridge.registry.participants(namespace or "/", rooms)
+        # An emit to all must not reach a client that `connect` may still refuse.
+        sockets = [socket for socket in sockets if socket.sid not in skip and (socket.has_verdict or room is not None)]
+        if sockets:
+            names = [] if None in rooms else [*map(room_name, rooms)]
+            skipped = [sid for sid in skip if isinstance(sid, str)]
+            self.bridge.emit_to_own(sockets, names, skipped, event, data, callback)
+
+    @property
+    def _is_worker(self) -> bool:
+        """Any other process, such as a job, acts as an old server: it reaches moved clients through their workers."""
+        return self.bridge.is_serving
+
+    def _mark_and_publish(self, message: Message) -> object:
+        return self._class._publish(self._manager, message | {SERVED: True} if is_served.get() else message)
+
+    async def _publish(self, call: str, *args: object, **options: object) -> None:
+        token = is_served.set(self._is_worker)
+        try:
+            await self.bridge.runner.call(partial(getattr(self._manager, call), *args, **options))
+        finally:
+            is_served.reset(token)
+
+    def _add_callback(self, room: object, callback: Callback) -> int:
+        """python-socketio counts for each room. With one counter, a room's entry can go, and no id returns."""
+        with self._callbacks_lock:
+            ack_id = next(self._ack_ids)
+            self._manager.callbacks.setdefault(room, {})[ack_id] = callback
+            return ack_id
+
+    def _remove_callback(self, room: object, callback: Callback) -> None:
+        with self._callbacks_lock:
+            waiting = self._manager.callbacks.get(room, {})
+            for ack_id in [ack_id for ack_id, other in [*waiting.items()] if other is callback]:
+                waiting.pop(ack_id, None)
+            if not waiting:
+                self._manager.callbacks.pop(room, None)
+
+    async def emit(
+        self, event: str, data: object, namespace: str, to: Any, skip: object, callback: Callback, is_direct: bool
+    ) -> None:
+        is_answered = threading.Lock()
+
+        def answer(*args: object) -> object:
+            """As with the queue alone, the first answer of either side ends the call."""
+            if not (callback and is_answered.acquire(blocking=False)):
+                return None
+            if isinstance(to, Hashable):
+                self._remove_callback(to, answer)
+            return callback(*args)
+
+        once = answer if callback else None
+        if self._is_worker:
+            self.bridge.emit(event, data, namespace, to, skip, once, False, None, is_direct)
+        await self._publish("emit", event, data, namespace, room=to, skip_sid=skip, callback=once)
+        # The cluster's answer can come before the manager has stored the callback.
+        if is_answered.locked():
+            self._remove_callback(to, answer)
+
+    async def change_room(self, kind: str, sid: object, room: object, namespace: str) -> None:
+        """For an own socket, the manager publishes nothing. But its class may wait for a subscription."""
+        if self._is_worker:
+            self.bridge.change_room(kind, sid, room, namespace, None)
+        await self._publish("enter_room" if kind == "join" else "leave_room", sid, namespace, room)
+
+    async def close_room(self, room: object, namespace: str) -> None:
+        if self._is_worker:
+            self.bridge.close_room(room, namespace)
+        await self._publish("close_room", room, namespace)
+
+    async def disconnect(self, sid: object, namespace: str) -> None:
+        if self._is_worker:
+            await self.bridge.disconnect(sid, namespace, None)
+        await self._publish("disconnect", sid, namespace)

@@ -1,0 +1,170 @@
+"""Stands in for the message queues of python-socketio, which the cluster replaces."""
+
+import functools
+import inspect
+import uuid
+from collections.abc import Callable
+from typing import Any
+
+import socketio  # type: ignore[import-untyped]
+from socketio.async_pubsub_manager import AsyncPubSubManager  # type: ignore[import-untyped]
+
+from flotilla_worker import AsyncEmitter, ConfigurationError, Emitter
+from flotilla_worker.emitter.batch import Batch
+
+from ..settings import has_cluster, has_push, keeps_adapter, log
+from .replaced_manager import choose_route
+
+NAMES = ("RedisManager", "KombuManager", "KafkaManager", "ZmqManager", "AsyncRedisManager", "AsyncAioPikaManager")
+# The methods of a manager that publish, and those of an emitter that replace them.
+CALLS = {name: name for name in ("emit", "enter_room", "leave_room", "close_room", "disconnect")}
+CALLS["can_disconnect"] = "disconnect"
+# The members of managers that exist only with a connection to the queue.
+CONNECTION_MEMBERS = ("redis", "pubsub", "connected", "thread", "producer", "consumer", "publisher_connection")
+UNREAD_QUEUE = (
+    "%s publishes to a queue that Flotilla does not read, so no client of the cluster would get this. Use "
+    "flotilla_socketio.Emitter in its place. During a migration, set FLOTILLA_ADAPTER=keep"
+)
+
+
+@functools.cache
+def warn_of_member(name: str) -> None:
+    log.warning(
+        "the manager has no attribute %s, because the cluster replaces its message queue. Open a connection of your "
+        "own, or set FLOTILLA_ADAPTER=keep",
+        name,
+    )
+
+
+class ManagerMembers:
+    """Has the options of a manager, and shows the sockets of its server. It needs neither the queue nor its package."""
+
+    batch = Batch
+
+    def _take_options(self, original: Any, args: tuple[object, ...], options: dict[str, object]) -> None:
+        defaults = {name: each.default for name, each in inspect.signature(original).parameters.items()}
+        values = defaults | dict(zip(defaults, args, strict=False)) | options
+        values |= {name: value or {} for name, value in values.items() if name.endswith("_options")}
+        values["redis_url" if "Redis" in original.__name__ else "url"] = values.pop("url")
+        values.pop("json", None)
+        vars(self).update(values, name=original.name, host_id=uuid.uuid4().hex)
+        self._empty = socketio.AsyncManager() if issubclass(original, socketio.AsyncManager) else socketio.Manager()
+
+    def set_server(self, server: Any) -> None:
+        self.server = server
+        # The argument can be a wrapper of the server.
+        if bridge := getattr(server, "bridge", None):
+            attach(self, bridge.server)
+
+    def __getattr__(self, name: str) -> Any:
+        if name in CONNECTION_MEMBERS:
+            warn_of_member(name)
+        server = vars(self).get("_flotilla_server")
+        # `getattr` would come back here, because the server's manager asks this one for the members that it lacks.
+        return object.__getattribute__(server.manager if server else vars(self).get("_empty"), name)
+
+
+class UnusedQueue(ManagerMembers):
+    """For a server on the cluster. A job may also use it, without `write_only`."""
+
+    def __init__(self, emitter: Emitter | AsyncEmitter) -> None:
+        def routed(name: str) -> Callable[..., object]:
+            def call(*args: object, **options: object) -> Any:
+                return getattr(choose_route(self, emitter, options), name)(*args, **options)
+
+            async def call_async(*args: object, **options: object) -> object:
+                return await call(*args, **options)
+
+            return call_async if isinstance(emitter, AsyncEmitter) else call
+
+        vars(self).update({name: routed(call) for name, call in CALLS.items()})
+
+
+class WriteOnlyQueue(ManagerMembers, Emitter):
+    can_disconnect = Emitter.disconnect
+
+
+class AsyncWriteOnlyQueue(ManagerMembers, AsyncEmitter):
+    can_disconnect = AsyncEmitter.disconnect
+
+
+def attach(manager: Any, server: Any) -> None:
+    """Lets a manager that the cluster replaces see the sockets of `server`, and reach clients through it."""
+    if isinstance(manager, ManagerMembers):
+        vars(manager).update(_flotilla_server=server)
+    elif isinstance(manager, tuple(MANAGERS.values())):
+        vars(manager).update(_flotilla_server=server, rooms=server.manager.rooms)
+        vars(manager)["server"] = vars(manager).get("server") or server
+        base = next(kind for kind in MANAGERS.values() if isinstance(manager, kind))
+        hooks = (*CALLS, "connect", "initialize")
+        if names := [name for name in hooks if getattr(type(manager), name) is not getattr(base, name)]:
+            log.warning(
+                "the server does not call %s of %s, because the cluster replaces it. Move that code into your handlers",
+                ", ".join(names),
+                type(manager).__name__,
+            )
+
+
+def replaces_queues() -> bool:
+    return (has_cluster() or has_push()) and not keeps_adapter()
+
+
+def has_no_readers(manager: Any) -> bool:
+    """Whether the manager only publishes, to servers that have moved to the cluster."""
+    only_publishes = getattr(manager, "write_only", False) or getattr(manager, "server", None) is None
+    return (only_publishes or "_flotilla_server" in vars(manager)) and replaces_queues()
+
+
+def stand_in(original: type) -> type:
+    def new_emitter(json: object) -> WriteOnlyQueue | AsyncWriteOnlyQueue:
+        return (AsyncWriteOnlyQueue if original.__name__.startswith("Async") else WriteOnlyQueue)("redis://", json=json)
+
+    def create(cls: type, *args: Any, **options: Any) -> object:
+        is_write_only = options.get("write_only", args[2] if len(args) > 2 else False)
+        if cls.__bases__ != (original,) or not replaces_queues() or not (is_write_only or has_cluster()):
+            return object.__new__(cls)
+        emitter = new_emitter(options.get("json"))
+        manager = emitter if is_write_only else UnusedQueue(emitter)
+        manager._take_options(original, args, options)
+        return manager
+
+    def redirected(name: str) -> Callable[..., object]:
+        """A subclass keeps its own methods, and reaches the emitter through the inherited ones."""
+
+        @functools.wraps(getattr(original, name))
+        def call(manager: Any, *args: Any, **options: Any) -> object:
+            if not has_no_readers(manager):
+                return getattr(super(replacement, manager), name)(*args, **options)
+            if "_flotilla_emitter" not in vars(manager):
+                manager._flotilla_emitter = new_emitter(getattr(manager, "json", None))
+            return getattr(choose_route(manager, manager._flotilla_emitter, options), CALLS[name])(*args, **options)
+
+        return call
+
+    methods = {name: redirected(name) for name in CALLS}
+    replacement: Any = type(original.__name__, (original,), {"__new__": create, "batch": Batch, **methods})
+    return replacement  # type: ignore[no-any-return]
+
+
+def guard_publish(base: Any) -> None:
+    """For a manager that is built on a class of python-socketio itself, or that calls `_publish` by itself."""
+    initialize = base.__init__
+
+    @functools.wraps(initialize)
+    def watch(manager: Any, *args: Any, **options: Any) -> None:
+        initialize(manager, *args, **options)
+
+        def first_publish(*message: Any, **details: Any) -> object:
+            if has_no_readers(manager):
+                raise ConfigurationError(UNREAD_QUEUE % type(manager).__name__)
+            vars(manager).pop("_publish", None)
+            return manager._publish(*message, **details)
+
+        manager._publish = first_publish
+
+    base.__init__ = watch
+
+
+guard_publish(socketio.PubSubManager)
+guard_publish(AsyncPubSubManager)
+MANAGERS = {name: stand_in(getattr(socketio, name)) for name in NAMES}

@@ -1,0 +1,1 @@
+"""The data and sessions that are saved for each client."""

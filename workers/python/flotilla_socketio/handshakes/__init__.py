@@ -1,0 +1,1 @@
+"""The handshakes that nodes forward, and the requests at the application's own port."""

@@ -1,0 +1,1 @@
+"""How a process becomes a worker, checks its configuration, forks and exits."""

@@ -1,0 +1,101 @@
+"""Compares a server's path and parser with the nodes' settings. A verdict cannot carry these for one connection."""
+
+import json
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+from urllib.parse import quote
+
+from flotilla_worker import ConfigurationError
+
+from ..options import ENGINE_DEFAULTS, Options
+from ..settings import log
+from .serializers import msgpack_base
+
+PATH, PARSER, WORKER_TIMEOUT = "engine.path", "socketio.parser", "gateway.worker_timeout"
+DEFAULT_PATH = "/socket.io"
+DEFAULT_PARSER = "default"
+# The longest time that a setting takes.
+MAX_SECONDS = 24 * 60 * 60
+REFUSAL = (
+    "The path or the serializer of this Socket.IO server needs other settings on the nodes. Put this into the settings "
+    "of all nodes, and restart them:\n\n%s\n"
+)
+
+
+class Setting(NamedTuple):
+    """A value that the server needs."""
+
+    key: str
+    value: str
+
+
+def block_of(settings: Iterable[Setting]) -> str:
+    return "\n".join(f"{key} = {json.dumps(value)}" for key, value in settings)
+
+
+def in_url(path: str) -> str:
+    return quote(f"{path.rstrip('/')}/", "/:@!$&'()*+,;=")
+
+
+def path_setting(paths: list[str], node_path: str) -> list[Setting]:
+    """python-engineio serves each path that begins with its own."""
+    if not paths or f"{node_path.rstrip('/')}/".startswith(tuple(map(in_url, paths))):
+        return []
+    return [Setting(PATH, in_url(paths[0]).rstrip("/"))]
+
+
+def worker_timeout(eio: Any, node: dict[str, Any]) -> list[Setting]:
+    """Has one item if the node gives a blocked worker up sooner than the server's clients would.
+
+    Applications raise `ping_timeout` for handlers that block, and for breakpoints.
+    """
+    seconds = min(eio.ping_timeout + eio.ping_interval, MAX_SECONDS)
+    # A node for development names the value that its settings would have in production.
+    actual = node["settings"].get(WORKER_TIMEOUT, node["timeout_ms"])
+    if eio.ping_timeout > ENGINE_DEFAULTS["ping_timeout"] and 1000 * min(eio.ping_timeout, seconds) > actual:
+        return [Setting(WORKER_TIMEOUT, f"{round(1000 * seconds)}ms")]
+    return []
+
+
+class SettingsCheck:
+    # The settings that the user has chosen. A node names them only before the first welcome of a process.
+    written = frozenset[str]()
+
+    def __init__(self, server: Any, options: Options) -> None:
+        self._server = server
+        self._has_serializer = options.get("serializer") is not None
+        # The paths at which the application serves this server. Empty if they are unknown.
+        self.paths: list[str] = []
+        self._reported_block = ""
+
+    def answer(self, offer: dict[str, Any]) -> str:
+        """Takes the frame `settings`. Returns the block for `flotilla try`, or raises `ConfigurationError`."""
+        SettingsCheck.written = frozenset(offer["written"])
+        missing = self._missing(offer)
+        # A trial can change only the settings that the user has not chosen.
+        if any(not offer["trial"] or setting.key in self.written for setting in missing):
+            raise ConfigurationError(REFUSAL % block_of(missing + worker_timeout(self._server.eio, offer)))
+        if PATH in self.written and path_setting(self.paths, offer["path"]):
+            log.info("the nodes' setting engine.path replaces the path of this server")
+        if not offer["trial"]:
+            return ""
+        # The block must stay the same when the nodes run with it.
+        needed = self._missing({"path": DEFAULT_PATH, "settings": {}})
+        return block_of(setting for setting in needed if setting.key not in self.written)
+
+    def report(self, welcome: dict[str, Any]) -> None:
+        """Warns of the differences that remain."""
+        block = block_of(self._missing(welcome) + worker_timeout(self._server.eio, welcome))
+        if not block or block == self._reported_block:
+            return
+        self._reported_block = block
+        log.warning("options of this server need these settings on the nodes:\n%s", block)
+
+    def _missing(self, node: dict[str, Any]) -> list[Setting]:
+        """A written path wins, because a balancer may rewrite the path. No client could read another parser."""
+        path = [] if PATH in self.written else path_setting(self.paths, node["path"])
+        parser = "msgpack" if msgpack_base(self._server.packet_class) else DEFAULT_PARSER
+        has_parser = self._has_serializer or parser != DEFAULT_PARSER
+        if has_parser and parser != node["settings"].get(PARSER, DEFAULT_PARSER):
+            return [Setting(PARSER, parser), *path]
+        return path

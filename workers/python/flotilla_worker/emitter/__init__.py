@@ -1,0 +1,1 @@
+"""Emits from processes that are not workers, through the HTTP API of the nodes."""

@@ -1,0 +1,1 @@
+"""The connection between a worker and a node."""

@@ -1,0 +1,154 @@
+"""The frames that wait for one link. Any thread may add frames; only the link takes them."""
+
+import threading
+import time
+from collections.abc import Callable
+
+from ..calls.kept_calls import Entry, KeptCalls
+from ..calls.packet_limits import PacketLimits
+from ..settings import log
+from .payload import REMOVAL, Payload, encode_frame
+
+# Room in a message for its brackets and the number of one call, and for each further number.
+ENVELOPE_BYTES, NUMBER_BYTES = 32, 17
+# A sender that can wait lets the link write when this much has gathered.
+FULL_BYTES = 2**18
+# The highest value of `gateway.max_message_bytes`.
+LARGEST_MESSAGE_BYTES = 16 * 2**20
+# How the frames of emits and changes begin.
+CALLS = ('["emit', '["send', '["join', '["leave', '["disconnect', '["sockets_', '["where')
+
+# A text message, followed by its attachments.
+Message = list[str | bytes]
+
+
+class Outbox:
+    def __init__(
+        self, max_bytes: int, wake: Callable[[], None], calls: KeptCalls, calling_job: Callable[[], int]
+    ) -> None:
+        """`wake` is called when the outbox is no longer empty. For `calling_job`, see `Host`."""
+        self.max_bytes = max_bytes
+        self.wake = wake
+        self.packet_limits = PacketLimits()
+        self.is_closed = False
+        # Counts the frames that the worker has dropped.
+        self.dropped = 0
+        # Whether `close` has dropped a call of the application.
+        self.has_lost_calls = False
+        # The jobs whose frames will leave with the `done` of their event. Without that, the next worker runs them.
+        self.immediate_jobs: set[int] = set()
+        self._calls = calls
+        self._calling_job = calling_job
+        self._frames: list[Entry] = []
+        self._bytes = 0
+        self._first_frame_at = 0.0
+        # The same two values for the messages that the link has taken, but not yet written.
+        self._taken_bytes = 0
+        self._first_taken_frame_at = 0.0
+        self._lock = threading.Lock()
+
+    @property
+    def is_full(self) -> bool:
+        return self._bytes > FULL_BYTES
+
+    def backlog(self, now: float) -> tuple[int, float]:
+        """The bytes that are not written yet, and the age of the oldest in seconds."""
+        with self._lock:
+            size = self._taken_bytes + self._bytes
+            since = self._first_taken_frame_at if self._taken_bytes else self._first_frame_at
+        return size, max(now - since, 0) if size else 0
+
+    def send(self, kind: str, *elements: object) -> None:
+        self.write(encode_frame(kind, *elements))
+
+    def write(self, frame: Payload, is_immediate: bool = False) -> bool:
+        """Returns false if the link has ended. `is_immediate` marks an immediate effect that no job writes."""
+        size = self.check(frame)
+        with self._lock:
+            if self.is_closed:
+                return False
+            # The lock keeps the numbers in order, and the `done` of an immediate effect cannot leave meanwhile.
+            is_kept = frame.call == REMOVAL or (
+                frame.call
+                and not is_immediate
+                and (not frame.socket or frame.socket.is_connected)
+                and not (self.immediate_jobs and self._calling_job() in self.immediate_jobs)
+            )
+            self._frames.append(self._calls.add(frame, size) if is_kept else (frame, size, 0))
+            self._bytes += size
+            if is_first := len(self._frames) == 1:
+                self._first_frame_at = time.monotonic()
+        if is_first:
+            self.wake()
+        return True
+
+    def resend(self, settled: int) -> None:
+        """Takes `settled` of the `welcome`, before any other frame is written."""
+        self._first_frame_at = time.monotonic()
+        for entry in self._calls.begin_link(settled):
+            try:
+                self._bytes += self.check(entry[0])
+                self._frames.append(entry)
+            except ValueError as error:
+                log.warning("an emit was dropped: %s", error)
+
+    def settle(self, number: int) -> None:
+        with self._lock:
+            self._calls.settle(number)
+
+    def unsettled_removals(self) -> set[str]:
+        with self._lock:
+            return self._calls.removals()
+
+    def check(self, frame: Payload) -> int:
+        """Returns the size of a frame, or raises `ValueError` if the node would end the link because of it."""
+        size = frame.size
+        if size + ENVELOPE_BYTES >= self.max_bytes:
+            self.dropped += 1
+            can_raise = size + ENVELOPE_BYTES < LARGEST_MESSAGE_BYTES
+            fix = "Raise gateway.max_message_bytes on the nodes" if can_raise else "Send it in parts"
+            raise ValueError(f"The packet is too large: {size} bytes, with a limit of {self.max_bytes}. {fix}")
+        return size
+
+    def take_messages(self, done: int) -> list[tuple[Message, int]]:
+        """Returns the frames and `done` as one message, unless they exceed the node's limit.
+
+        Each message comes with a size for `note_written`.
+        """
+        with self._lock:
+            frames, self._frames = self._frames, []
+            self._taken_bytes, self._bytes = self._bytes, 0
+            self._first_taken_frame_at = self._first_frame_at
+        if done:
+            text = f'["done",{done}]'
+            frames.append((Payload(text), len(text), 0))
+        messages: list[tuple[Message, int]] = []
+        texts: list[str] = []
+        attachments: list[bytes] = []
+        total = ENVELOPE_BYTES
+        for frame, size, number in frames:
+            needed = size + (NUMBER_BYTES if number else 1)
+            if total + needed > self.max_bytes and texts:
+                messages.append((as_message(texts, attachments), total))
+                texts, attachments, total = [], [], ENVELOPE_BYTES
+            if number:
+                texts.append(str(number))
+            texts.append(frame.text)
+            attachments += frame.attachments
+            total += needed
+        if texts:
+            messages.append((as_message(texts, attachments), total))
+        return messages
+
+    def note_written(self, size: int) -> None:
+        self._taken_bytes = max(self._taken_bytes - size, 0)
+
+    def close(self) -> None:
+        """Drops the unsent frames. The next link sends the kept calls, and the next worker gets the open events."""
+        with self._lock:
+            self.has_lost_calls |= any(frame.text.startswith(CALLS) for frame, _, _ in self._frames)
+            self.is_closed, self._frames, self._bytes = True, [], 0
+
+
+def as_message(texts: list[str], attachments: list[bytes]) -> Message:
+    return [f"[{len(attachments)},{','.join(texts)}]", *attachments]

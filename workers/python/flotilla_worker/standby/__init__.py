@@ -1,0 +1,1 @@
+"""The workers that wait while another has all clients, with the placement "single"."""
