@@ -129,7 +129,7 @@ class Alerts(unittest.TestCase):
         self.check(nodes, expected)
 
     def test_each_table_has_a_row_in_the_runbook(self):
-        tables = re.findall(r'label: "(\w+)"', (ROOT / "node/src/util/metrics/tables.rs").read_text())
+        tables = re.findall(r'label: "(\w+)"', (ROOT / "node/src/metrics/tables.rs").read_text())
         section = RUNBOOK.read_text().split("### FlotillaTableFillsUp")[1].split("###")[0]
         self.assertCountEqual(re.findall(r"^\| `(\w+)` \|", section, re.MULTILINE), tables)
 

@@ -27,13 +27,13 @@ pub mod gateway {
 }
 
 pub mod metrics {
-    pub use crate::util::metrics::*;
+    pub use crate::metrics::*;
 }
 
 pub mod net {
-    pub use crate::util::net::byte_stream::{BoxedIo, ByteStream};
-    pub use crate::util::net::dialer::Dialer;
-    pub use crate::util::net::grpc_server::Incoming;
+    pub use crate::net::byte_stream::{BoxedIo, ByteStream};
+    pub use crate::net::dialer::Dialer;
+    pub use crate::net::grpc_server::Incoming;
 }
 
 pub mod parts {

@@ -32,12 +32,14 @@
 pub mod config;
 #[cfg(feature = "planted-bugs")]
 pub mod internals;
+pub mod net;
 pub mod node;
 pub mod server;
 
 mod adapter;
 mod dialects;
 mod gateway;
+mod metrics;
 mod operations;
 mod program;
 mod protocol;
@@ -50,7 +52,7 @@ mod util;
 
 pub use protocol::socketio;
 pub use public_paths::{application, apps, extractors, prelude, telemetry, testing};
-pub use util::{limits, net, scheduling};
+pub use util::{limits, scheduling};
 
 // In `server` or `prelude`, these common names would clash with the glob imports of programs.
 pub use server::error::Error;

@@ -10,10 +10,10 @@ use tracing::warn;
 
 use crate::adapter::peers::{Member, Peers, PeersConfig, Tunnels};
 use crate::adapter::{AdapterSettings, Cluster};
+use crate::net::{self, Incoming};
 use crate::raft::config::ClusterConfig;
 use crate::raft::{Options, Peer, Raft, RaftStartError};
 use crate::state::NodeStatus;
-use crate::util::net::{self, Incoming};
 
 /// The parts of a node that work with other nodes. Clones share the same parts.
 #[derive(Clone)]

@@ -32,14 +32,14 @@ use super::recovery::{RecoveryConfig, WindowLimit};
 use super::socket_ends::SocketEnds;
 use super::unconfirmed_packets::UnconfirmedPackets;
 use crate::adapter::peers::{Broadcast, Inbound, Message, Peers, SendError};
+use crate::metrics::events::EventMonitor;
+use crate::metrics::waits::HandlerWaits;
 use crate::protocol::socketio::{PacketLimits, Payload};
 use crate::raft::{Raft, UnhandledBatches};
 use crate::state::{Namespace, NodeId, PresenceRooms, SessionFilter, State, Target};
 use crate::util::fairness::step_size;
 use crate::util::limits::WarningLimit;
 use crate::util::lock::Lock as _;
-use crate::util::metrics::events::EventMonitor;
-use crate::util::metrics::waits::HandlerWaits;
 
 /// The settings that the adapters of a node share.
 #[derive(Default)]

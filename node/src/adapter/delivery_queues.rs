@@ -6,9 +6,9 @@ use tokio::sync::mpsc;
 
 use super::node_messages::inbound_budget::Reservation;
 use crate::adapter::peers::Broadcast;
+use crate::metrics::DROPS_VOLATILE;
 use crate::raft::DeliveryBatch;
 use crate::state::NodeId;
-use crate::util::metrics::DROPS_VOLATILE;
 
 /// A broadcast that waits for the delivery task, with its sender and its share of the budget.
 pub(super) type InboundBroadcast = (NodeId, Broadcast, Reservation);

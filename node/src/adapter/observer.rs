@@ -12,9 +12,9 @@ use bytestring::ByteString;
 use super::local::recipient::Recipient;
 use super::packets::emit_flags::EmitFlags;
 use super::packets::outbox::Pushed;
+use crate::metrics::RecoveryRefusal;
 use crate::protocol::socketio::Payload;
 use crate::state::{Namespace, NodeId, Packet, SessionValue, SocketId, Target};
-use crate::util::metrics::RecoveryRefusal;
 
 /// A change of what a target can select a socket by.
 #[derive(Clone, Copy)]

@@ -14,6 +14,7 @@ use hashbrown::HashSet;
 use tracing::warn;
 
 use super::local::Local;
+use crate::metrics;
 use crate::protocol::engineio::ServerCause;
 use crate::raft::{DeliveryBatch, DeliveryEvent, ParcelBug, Raft, WantedPackets};
 use crate::state::{
@@ -21,7 +22,6 @@ use crate::state::{
     node_hash, room_hash,
 };
 use crate::util::limits::WarningLimit;
-use crate::util::metrics;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
 

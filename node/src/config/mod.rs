@@ -49,6 +49,7 @@ use crate::transport::KEEP_ALIVE;
 pub use crate::adapter::{DeliveryMode, OutboxPolicy, RecoveryConfig};
 pub(crate) use crate::gateway::TrialOptions;
 pub use crate::gateway::{GatewayConfig, Placement};
+pub use crate::net::{ClusterSecret, ClusterTls, ListenTls};
 pub use crate::operations::admin_ui::{AdminUiConfig, AdminUiMode};
 pub use crate::protocol::engineio::{
     CompressionConfig, CookieConfig, CookiePriority, CorsConfig, EngineConfig, Origins, SameSite,
@@ -61,7 +62,6 @@ pub use crate::raft::config::{ClusterConfig, Durability, RaftConfig};
 pub use crate::server::SessionConfig;
 pub use crate::server::auth::{AuthConfig, ClaimNames};
 pub use crate::util::limits::RateLimits;
-pub use crate::util::net::{ClusterSecret, ClusterTls, ListenTls};
 pub use crate::util::scheduling::Scheduling;
 
 pub use admin_token::AdminToken;

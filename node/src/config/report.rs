@@ -14,7 +14,7 @@ use super::places::{Override, Places, Source};
 use super::setting_checks::SettingProblem;
 use super::variables::Misspelt;
 use super::{App, Config, ConfigError, FullConfig, setting};
-use crate::util::net::Certificates;
+use crate::net::Certificates;
 
 /// The settings as they were read, for the commands of the program. Its text is TOML: each key
 /// with its value and its source, without secrets.

@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::ConfigError;
 use super::{AdminToken, App, Config, NamespaceConfig, RecoveryConfig, SocketioConfig};
 use crate::adapter::DeliveryMode;
+use crate::net::{ClientTls, FileError, NodeTls};
 use crate::protocol::socketio::PacketLimits;
 use crate::state::{FeatureLevel, KEPT_PACKET_BYTES};
 use crate::util::limits::RateLimits;
-use crate::util::net::{ClientTls, FileError, NodeTls};
 
 /// A setting that can be parsed, but cannot work.
 pub(super) struct SettingProblem {

@@ -74,14 +74,14 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use crate::metrics::DROPS_EVENT_WORKER;
+use crate::net::ClientTls;
 use crate::protocol::socketio::Payload;
 use crate::raft::Receipt;
 use crate::server::{Io, ParentNamespace};
 use crate::state::{Incarnation, NodeId};
 use crate::transport::Pace;
 use crate::util::lock::Lock as _;
-use crate::util::metrics::DROPS_EVENT_WORKER;
-use crate::util::net::ClientTls;
 use crate::util::ticks::every;
 use fast_map::FastMap;
 use protocol::{ChannelId, Notice, NoticeContent};

@@ -11,10 +11,10 @@ use tokio::time::Instant;
 use super::router::Item;
 use super::worker_report::WaitReport;
 use super::{Gateway, MAX_AWAITED_ACKS, WorkerReport};
+use crate::metrics::waits::{LONG_WAIT, long_seconds};
+use crate::metrics::worker_metrics::WORKERS_LOST;
+use crate::metrics::{NodeGauges, Table, TableUsage};
 use crate::util::lock::Lock as _;
-use crate::util::metrics::waits::{LONG_WAIT, long_seconds};
-use crate::util::metrics::worker_metrics::WORKERS_LOST;
-use crate::util::metrics::{NodeGauges, Table, TableUsage};
 
 /// A client that was turned away counts as waiting for this long. Official clients retry sooner.
 const RETRY_TIME: Duration = Duration::from_secs(15);

@@ -7,11 +7,11 @@ use http::{Extensions, Method};
 
 pub use super::planted::GatewayBug;
 use super::{Gateway, GatewayConfig, NodeDetails, Placement};
+use crate::net::BoxedIo;
 use crate::raft::config::ClusterConfig;
 use crate::server::Io;
 use crate::transport::{Answer, Handshake, Pace, Question, RequestKind};
 use crate::util::lock::Lock as _;
-use crate::util::net::BoxedIo;
 
 /// For all nodes of this thread: calls for more sockets than `size` have slices, which visit at most
 /// as many. And this many ends of sockets are proposed at once.

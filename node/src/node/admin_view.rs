@@ -10,6 +10,9 @@ use super::disk_space::DiskWatch;
 use super::health::Health;
 use crate::adapter::backbone::Backbone;
 use crate::gateway::Gateway;
+use crate::metrics::waits::long_seconds;
+use crate::metrics::{NodeGauges, TableUsage};
+use crate::net::Certificates;
 use crate::node::telemetry::{Exporter, unread_log_warning};
 use crate::push::ClientEvents;
 use crate::raft::{GroupMember, OutOfService, Role, Sickness, Status};
@@ -18,9 +21,6 @@ use crate::server::auth::{KeysStatus, Tokens};
 use crate::state::NodeStatus;
 use crate::transport::Transport;
 use crate::util::limits;
-use crate::util::metrics::waits::long_seconds;
-use crate::util::metrics::{NodeGauges, TableUsage};
-use crate::util::net::Certificates;
 
 /// A disk that hangs for this long fails `/healthz`, so that a supervisor replaces the node.
 const DEAD_DISK: Duration = Duration::from_secs(20);

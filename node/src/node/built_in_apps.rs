@@ -11,6 +11,7 @@ use crate::adapter::DeliveryMode;
 use crate::config::{App, Config, FullConfig};
 use crate::dialects::api;
 use crate::gateway::{Gateway, NodeDetails};
+use crate::net::ClientTls;
 use crate::node::demo::{conformance, relay};
 use crate::operations::admin_ui;
 use crate::push;
@@ -18,7 +19,6 @@ use crate::push::presence::{self, PresenceNotify, PresenceSettings};
 use crate::push::webhook::Webhook;
 use crate::server::Io;
 use crate::transport::{Accept, Pace, Pages};
-use crate::util::net::ClientTls;
 
 /// Registers the namespaces and handlers of the built-in applications.
 pub(super) fn register(io: &Io, config: &Config, addresses: &Addresses) {

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use crate::adapter::backbone::Backbone;
 use crate::adapter::{AdapterSettings, Encoder, OutboxLimits};
 use crate::config::{App, Config, FullConfig, OutboxConfig};
+use crate::net::Dialer;
 use crate::raft::{Options, ParcelSettings, SessionLimit, Threads};
 use crate::server::auth::Tokens;
 use crate::server::{Io, Settings};
 use crate::state::{PresenceRooms, SessionKeys};
 use crate::transport::TransportSettings;
 use crate::util::limits::Rate;
-use crate::util::net::Dialer;
 
 /// `bound` is the address of the port for other nodes.
 pub fn raft_options(config: &Config, bound: String, dialer: Dialer) -> Options {

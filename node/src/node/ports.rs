@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 
 use super::start_error::StartError;
 use crate::config::{App, Config};
-use crate::util::net;
+use crate::net;
 
 /// A bound port.
 pub(crate) struct Port {

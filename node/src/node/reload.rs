@@ -1,6 +1,6 @@
 //! Reads certificates and keys again while a node runs, and warns of certificates that expire.
 //!
-//! In `util/net/tls/`, `reloaded.rs` reads a certificate again, `identity.rs` refuses an invalid
+//! In `net/tls/`, `reloaded.rs` reads a certificate again, `identity.rs` refuses an invalid
 //! one, and `chain_status.rs` warns.
 
 use std::io::{self, IsTerminal as _};
@@ -13,9 +13,9 @@ use tracing::{info, warn};
 use super::Node;
 use crate::config::{ConfigError, FullConfig, Reread};
 use crate::gateway::Gateway;
+use crate::net::Certificates;
 use crate::push::PushPort;
 use crate::server::Io;
-use crate::util::net::Certificates;
 use crate::util::system::Hangups;
 use crate::util::ticks::sleep_about;
 

@@ -17,12 +17,12 @@ use super::reload::Reloadable;
 use super::{Node, StartError, built_in_apps, parts};
 use crate::adapter::backbone::Backbone;
 use crate::config::{App, FullConfig, log_warnings, refuse_if_asked_for_command};
+use crate::net::{self, Certificates, Dialer, NodeTls};
 use crate::node::telemetry::start_log_of_node;
 use crate::push::PushPort;
 use crate::server::Io;
 use crate::server::auth::USER_KEY;
 use crate::transport::{Pages, Transport};
-use crate::util::net::{self, Certificates, Dialer, NodeTls};
 
 impl Node {
     /// If `register` fails, the node stops before it has served a client.

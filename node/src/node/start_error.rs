@@ -5,9 +5,9 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::config::ConfigError;
+use crate::net::listen_advice;
 use crate::raft::RaftStartError;
 use crate::util::errors::{FULL_DISK_REMEDY, write_with_causes};
-use crate::util::net::listen_advice;
 use crate::util::system::names_full_disk;
 
 /// Why a node does not start.

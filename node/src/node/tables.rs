@@ -1,8 +1,8 @@
 //! Reads the sizes of the tables that can fill slowly, for a scrape or for `flotilla status`.
 
 use super::admin_view::AdminView;
+use crate::metrics::{self, Table, TableUsage};
 use crate::state::MAX_REVOCATIONS;
-use crate::util::metrics::{self, Table, TableUsage};
 use crate::util::{limits, system};
 
 /// Lists the tables that this node has.

@@ -129,7 +129,7 @@ async fn relayed_request_that_this_node_cuts_off_does_not_count_as_a_lost_owner(
     });
     ask(relay.addresses().listen, &poll).await;
     assert!(relay.stop_accepting.is_cancelled(), "the poll has reached the owner");
-    assert_eq!(crate::util::metrics::RELAY_FAILURES.lost.total(), 0);
+    assert_eq!(crate::metrics::RELAY_FAILURES.lost.total(), 0);
 }
 
 #[tokio::test]

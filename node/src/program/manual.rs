@@ -9,7 +9,7 @@ use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
 
 use super::terminal::{Failure, program_name};
-use crate::util::metrics::push_metrics::CallName;
+use crate::metrics::push_metrics::CallName;
 
 pub(super) fn completions(program: Command, shell: Shell) -> Result<(), Failure> {
     // The command itself takes any name, because the node may be newer.

@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::runtime::Builder;
 
 use super::terminal::{Failure, escape, hex, print_escaped, random_digits};
-use crate::util::net::send_request;
+use crate::net::send_request;
 
 const KEY_VARIABLE: &str = "FLOTILLA_PUSH_KEY";
 const URL_VARIABLE: &str = "FLOTILLA_PUSH_URL";

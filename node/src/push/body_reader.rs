@@ -9,7 +9,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::call_error::CallError;
-use crate::util::metrics::push_metrics::ErrorCode;
+use crate::metrics::push_metrics::ErrorCode;
 
 /// Each connection may hold this much of a body. A larger body needs a permit.
 const STEP_BYTES: usize = 512 << 10;

@@ -5,8 +5,8 @@ use std::fmt;
 use http::StatusCode;
 use serde_json::json;
 
+use crate::metrics::push_metrics::ErrorCode;
 use crate::util::errors::ErrorKind;
-use crate::util::metrics::push_metrics::ErrorCode;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct CallError {

@@ -14,12 +14,12 @@ use super::call_error::CallError;
 use super::config::Scope;
 use super::fields::{Field, fields, list, object, text};
 use crate::adapter::MAX_ROOM_NAME_BYTES;
+use crate::metrics::push_metrics::{CallName, ErrorCode};
 use crate::protocol::socketio::{Elements, MAX_DEPTH, PacketLimits, Payload, ProtocolError};
 use crate::server::auth::{MAX_TOKEN_ROOMS, USER_KEY};
 use crate::server::{Io, check_event};
 use crate::state::{MAX_USER_BYTES, Namespace, SessionEdit, SessionFilter, SocketId, Target};
 use crate::util::errors::ErrorKind;
-use crate::util::metrics::push_metrics::{CallName, ErrorCode};
 
 /// The limit for the calls of a batch, the keys to remove, the rooms of `members`, and a page.
 const MAX_ITEMS: usize = 1000;

@@ -12,9 +12,9 @@ use serde_json::{Map, Value};
 use smallvec::SmallVec;
 
 use super::call_error::CallError;
+use crate::metrics::push_metrics::ErrorCode;
 use crate::protocol::socketio::to_well_formed;
 use crate::util::limits::shorten;
-use crate::util::metrics::push_metrics::ErrorCode;
 
 /// One field of an object. `null` counts as missing, as Go and PHP write it for unset values.
 #[derive(Clone, Copy)]

@@ -42,12 +42,12 @@ use tracing::warn;
 
 use crate::adapter::{Adapter, DeliveryMode, EmitFlags};
 use crate::gateway::Gateway;
+use crate::metrics::push_metrics::{CallName, ErrorCode, FILTER_HINTS};
 use crate::raft::Status;
 use crate::server::{Io, room_names};
 use crate::state::{MAX_ROOMS, Namespace, Target};
 use crate::util::errors::ErrorKind;
 use crate::util::limits::WarningLimit;
-use crate::util::metrics::push_metrics::{CallName, ErrorCode, FILTER_HINTS};
 use call_error::CallError;
 use calls::{Call, Recipients};
 use permissions::{Permissions, Served};

@@ -8,10 +8,10 @@ use super::call_error::CallError;
 use super::calls::{Call, Recipients, Write};
 use super::config::{PushKey, Scope};
 use crate::gateway::{Gateway, WorkerNamespaces};
+use crate::metrics::push_metrics::ErrorCode;
 use crate::server::Io;
 use crate::server::auth::USER_KEY;
 use crate::util::keys::{self, KeyHash};
-use crate::util::metrics::push_metrics::ErrorCode;
 
 /// The default is everything, for a node without keys.
 #[derive(Default)]

@@ -31,13 +31,13 @@ use super::config::PushConfig;
 use super::permissions::Permissions;
 use super::{Answer, Push};
 use crate::gateway::Gateway;
+use crate::metrics::push_metrics::{CallName, ErrorCode};
+use crate::net::{
+    Admission, BoxedIo, ClientTls, GuardedAcceptor, bearer, http_server, relay_header,
+};
 use crate::server::Io;
 use crate::util::keys;
 use crate::util::limits::WarningLimit;
-use crate::util::metrics::push_metrics::{CallName, ErrorCode};
-use crate::util::net::{
-    Admission, BoxedIo, ClientTls, GuardedAcceptor, bearer, http_server, relay_header,
-};
 
 const OPENAPI: &str = include_str!("openapi.json");
 

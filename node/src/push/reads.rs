@@ -13,6 +13,7 @@ use super::config::Scope;
 use super::permissions::Permissions;
 use super::{Answer, Push};
 use crate::adapter::{AnswersFuture, EmitFlags};
+use crate::metrics::push_metrics::ErrorCode;
 use crate::protocol::socketio::Payload;
 use crate::server::MemberLists;
 use crate::server::auth::USER_KEY;
@@ -20,7 +21,6 @@ use crate::server::room_names::name_for_worker;
 use crate::state::{SocketId, State};
 use crate::util::errors::ErrorKind;
 use crate::util::limits::shorten;
-use crate::util::metrics::push_metrics::ErrorCode;
 
 /// `ask` ends at this number of answers, or at this size of them.
 const MAX_ANSWERS: usize = 1000;

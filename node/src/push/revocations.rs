@@ -5,10 +5,10 @@ use bytestring::ByteString;
 use super::Push;
 use super::call_error::CallError;
 use super::calls::{Recipients, Write};
+use crate::metrics::push_metrics::ErrorCode;
 use crate::server::Io;
 use crate::server::auth::Tokens;
 use crate::state::{Change, LoginHash, MAX_REVOCATIONS, State, UserHash, user_hash};
-use crate::util::metrics::push_metrics::ErrorCode;
 
 /// The rows that a call writes.
 #[derive(Default)]

@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 use super::call_error::CallError;
 use super::calls::{Call, Write};
 use super::revocations;
+use crate::metrics::push_metrics::{CallName, ErrorCode};
 use crate::server::Io;
 use crate::server::error::Error;
 use crate::util::errors::ErrorKind;
-use crate::util::metrics::push_metrics::{CallName, ErrorCode};
 
 /// These calls need the section `[auth]`, and a node that has started. They fail with
 /// [`ErrorKind::Token`] if the settings or the arguments do not fit.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::calls::{Call, Write};
-use crate::util::metrics::push_metrics::{CallName, ErrorCode};
+use crate::metrics::push_metrics::{CallName, ErrorCode};
 
 /// The message of the error, or `ok`.
 fn parse(name: CallName, body: &Value) -> String {

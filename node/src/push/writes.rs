@@ -8,6 +8,8 @@ use super::calls::{Recipients, Write};
 use super::revocations;
 use super::{Answer, FailedJoin, Push};
 use crate::adapter::{EmitFlags, EmitOutcome, FinishEmit};
+use crate::metrics::CLIENT_LIMITS;
+use crate::metrics::push_metrics::{ErrorCode, REPEATS};
 use crate::push::presence;
 use crate::server::{room_names, without_duplicates};
 use crate::state::{
@@ -15,8 +17,6 @@ use crate::state::{
     SessionEdit, Target,
 };
 use crate::util::errors::ErrorKind;
-use crate::util::metrics::CLIENT_LIMITS;
-use crate::util::metrics::push_metrics::{ErrorCode, REPEATS};
 
 /// A backend that gives up and retries without a key must not queue work without a limit.
 const MAX_RUNNING_CALLS: usize = 64;

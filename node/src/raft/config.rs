@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde::de::{self, IntoDeserializer as _, Visitor};
 use serde::{Deserialize, Deserializer};
 
+use crate::net::{ClusterSecret, ClusterTls, FileError, NodeTls, read_secrets};
 use crate::state::FeatureLevel;
-use crate::util::net::{ClusterSecret, ClusterTls, FileError, NodeTls, read_secrets};
 
 /// The section `[cluster]`: how this node finds its cluster.
 #[derive(Clone, Debug, PartialEq, Deserialize)]

@@ -7,8 +7,6 @@ pub(crate) mod interim_log;
 pub(crate) mod keys;
 pub mod limits;
 pub(crate) mod lock;
-pub(crate) mod metrics;
-pub mod net;
 pub(crate) mod random;
 pub mod scheduling;
 pub(crate) mod system;

@@ -18,10 +18,10 @@ use tracing::warn;
 
 use super::Requester;
 use crate::adapter::local::recipient::Recipient;
+use crate::metrics::{ACKS_GIVEN_UP_NODE, ACKS_GIVEN_UP_SOCKET};
 use crate::state::SocketId;
 use crate::util::limits::WarningLimit;
 use crate::util::lock::Lock as _;
-use crate::util::metrics::{ACKS_GIVEN_UP_NODE, ACKS_GIVEN_UP_SOCKET};
 
 /// The charge for one pending ack, in bytes.
 const ACK_CHARGE: usize = 64;

@@ -11,10 +11,10 @@ use crate::adapter::acks::overdue_event::OverdueEvent;
 use crate::adapter::acks::{PendingAcks, Requester};
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::outbox::{Outbox, Pushed};
+use crate::metrics;
 use crate::protocol::socketio::Payload;
 use crate::state::{ClaimKey, NO_CLAIM, SessionId, SocketId};
 use crate::util::lock::Lock as _;
-use crate::util::metrics;
 
 /// The `SocketInner` of `server/` for a socket. The adapter calls its methods. Other code gets it
 /// from [`Recipient::handler`].

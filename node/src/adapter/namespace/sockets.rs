@@ -60,6 +60,7 @@ use crate::adapter::recovery::claim::pid_text;
 use crate::adapter::recovery::{Recovery, WindowLimit};
 use crate::adapter::socket_end::SocketEnd;
 use crate::adapter::socket_ends::EndUrgency;
+use crate::metrics;
 use crate::protocol::engineio::{Revision, ServerCause};
 use crate::protocol::socketio::Payload;
 use crate::protocol::socketio::codec::Kind;
@@ -70,7 +71,6 @@ use crate::state::{
 };
 use crate::util::errors::ErrorKind;
 use crate::util::limits::WarningLimit;
-use crate::util::metrics;
 
 /// The session of a new socket.
 #[derive(Clone, Copy, Debug)]

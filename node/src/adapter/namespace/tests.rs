@@ -25,11 +25,11 @@ use crate::adapter::packets::outbox::Outbox;
 use crate::adapter::peers::{Peers, PeersConfig};
 use crate::adapter::socket_end::SocketEnd;
 use crate::adapter::{EmitFlags, OutboxLimits};
+use crate::net::Dialer;
 use crate::raft::config::{ClusterConfig, Durability, RaftConfig};
 use crate::raft::{Options, Raft, Status, Threads};
 use crate::state::{Rooms, SessionId, SessionKeys};
 use crate::util::errors::ErrorKind;
-use crate::util::net::Dialer;
 
 /// Much longer than any wait in these tests. A wait that takes this long has failed.
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::warn;
 
+use crate::metrics;
 use crate::state::{Namespace, NodeId};
 use crate::util::limits::WarningLimit;
-use crate::util::metrics;
 
 /// The size of the budget: the full queues of four peers, and 4 MiB for the charges.
 const MAX_BYTES: usize = 260 << 20;

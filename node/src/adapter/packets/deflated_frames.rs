@@ -12,9 +12,9 @@ use flate2::{Compress, Compression, FlushCompress};
 use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 
+use crate::metrics;
 use crate::protocol::engineio::v3::Piece;
 use crate::protocol::engineio::{CompressionConfig, Encoding};
-use crate::util::metrics;
 
 /// From this length on, a packet gets at most [`FAST_LEVEL`]. A connection's task compresses it,
 /// and the other clients of that thread wait meanwhile.

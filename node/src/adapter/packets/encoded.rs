@@ -12,11 +12,11 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{Control, Data, OpC
 
 use super::deflated_frames::{Deflate, DeflatedForms};
 use super::engineio3_frames::EngineIo3Forms;
+use crate::metrics;
 use crate::protocol::engineio::v3::{Form, Piece};
 use crate::protocol::engineio::{Encoding, Message};
 use crate::protocol::socketio::Payload;
 use crate::protocol::socketio::codec::{Header, Kind};
-use crate::util::metrics;
 
 /// An encoded packet: complete WebSocket frames, and the long-polling form when a client needs it.
 ///

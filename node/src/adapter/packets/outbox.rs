@@ -18,10 +18,10 @@ use tokio::sync::watch;
 use super::connection_control::ConnectionControl;
 use super::encoded::Encoded;
 use super::packet_charge::{self, FREE_PACKETS, default_max_packets};
+use crate::metrics;
 use crate::protocol::engineio::{CloseReason, Revision, ServerCause};
 use crate::protocol::socketio::ParserLimits;
 use crate::util::lock::Lock as _;
-use crate::util::metrics;
 
 /// How much may wait for one client, and what happens beyond that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

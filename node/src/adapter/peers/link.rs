@@ -22,8 +22,8 @@ use super::peer_message::Message;
 use super::peer_queue::PeerQueue;
 use super::wire::message_to_wire;
 use super::{LocalNode, Member, PeersConfig, SendError, VERSION};
-use crate::util::metrics;
-use crate::util::net::{Dialer, Progress, WINDOW};
+use crate::metrics;
+use crate::net::{Dialer, Progress, WINDOW};
 
 /// How long a peer may take to answer a hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);

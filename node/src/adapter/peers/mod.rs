@@ -36,10 +36,10 @@ pub(crate) use self::receiver::Service;
 pub(crate) use self::tunnel::{StopNotifier, Tunnel};
 pub(crate) use self::tunnels::Accepted;
 pub(crate) use self::tunnels::{OpenError, Tunnels};
+use crate::metrics;
+use crate::net::{Dialer, Progress};
 use crate::state::{Incarnation, NodeId};
 use crate::util::lock::Lock as _;
-use crate::util::metrics;
-use crate::util::net::{Dialer, Progress};
 
 /// The version of the messages in a stream. A node accepts its own version and all earlier ones.
 /// A new kind of message needs no new version, because nodes ignore the kinds that they do not

@@ -17,10 +17,10 @@ use tracing::{Instrument, debug, debug_span};
 use super::peer_message::{Inbound, Message};
 use super::wire::message_from_wire;
 use super::{LocalNode, PeersShared, VERSION};
+use crate::metrics;
+use crate::net::Progress;
 use crate::state::{Incarnation, NodeId};
 use crate::util::lock::Lock as _;
-use crate::util::metrics;
-use crate::util::net::Progress;
 
 /// How long a caller may take to send its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);

@@ -15,9 +15,9 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 
 use super::*;
+use crate::net::{self, BoxedIo};
 use crate::protocol::socketio::Payload;
 use crate::state::Target;
-use crate::util::net::{self, BoxedIo};
 
 const CLUSTER: u64 = 0xc1;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);

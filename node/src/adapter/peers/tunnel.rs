@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::PollSender;
 use tonic::{Status, Streaming};
 
-use crate::util::metrics::Counter;
+use crate::metrics::Counter;
 
 /// The maximum number of bytes that one write takes.
 const MAX_CHUNK_BYTES: usize = 32 << 10;

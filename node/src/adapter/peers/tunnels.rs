@@ -27,11 +27,11 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::tunnel::{ByteCounters, OpenGuard, Tunnel};
 use super::{Member, Peers};
+use crate::metrics;
+use crate::net::Patience;
 use crate::protocol::engineio::Sid;
 use crate::state::NodeId;
 use crate::util::lock::Lock as _;
-use crate::util::metrics;
-use crate::util::net::Patience;
 
 /// How long the owner may take to accept a tunnel. The request may wait for a new connection, or
 /// behind the data of other tunnels. The connection itself detects a silent owner earlier.

@@ -40,6 +40,7 @@ use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::projection::Projection;
 use crate::adapter::socket_end::SocketEnd;
 use crate::adapter::socket_ends::{EndUrgency, PROPOSE_RETRY};
+use crate::metrics::{self, RecoveryRefusal};
 use crate::protocol::engineio::ServerCause;
 use crate::protocol::socketio::Payload;
 use crate::protocol::socketio::codec::Kind;
@@ -50,7 +51,6 @@ use crate::state::{
 };
 use crate::util::errors::ErrorKind;
 use crate::util::limits::{WarningLimit, shorten};
-use crate::util::metrics::{self, RecoveryRefusal};
 
 impl Adapter {
     /// Reads which socket a client wants to recover from the payload of its CONNECT.

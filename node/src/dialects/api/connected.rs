@@ -12,13 +12,13 @@ use super::function_registry::Definitions;
 use super::subscriptions::{RoomNames, Subscriptions};
 use super::{Api, ApiHandle};
 use crate::adapter::{Activity, EventProblem};
+use crate::metrics;
 use crate::protocol::engineio::ServerCause;
 use crate::protocol::socketio::{Payload, to_payload};
 use crate::server::{
     Ack, ConnectError, Context, Data, EmitError, ExtractError, FromContext, Occasion, Socket,
 };
 use crate::util::lock::Lock as _;
-use crate::util::metrics;
 
 /// The state of a connected client, stored as an extension of its socket.
 struct Connected {

@@ -22,10 +22,10 @@ use tracing::warn;
 use super::query::query_cache::QueryCache;
 use super::query::{Query, Work};
 use super::subscriptions::{EventSubscription, event_of};
+use crate::metrics;
 use crate::protocol::socketio::{Payload, to_well_formed};
 use crate::server::{Part, Projector};
 use crate::util::lock::Lock as _;
-use crate::util::metrics;
 
 /// The subscription rooms with members on this node, by event.
 #[derive(Debug)]

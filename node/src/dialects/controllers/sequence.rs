@@ -15,9 +15,9 @@ use super::controller::{Invoked, Method};
 use super::handler_error::Error;
 use super::server_state::ServerState;
 use crate::adapter::{Activity, EventProblem};
+use crate::metrics;
 use crate::protocol::socketio::{Payload, Raw, to_payload};
 use crate::server::{EmitError, SharedAck, Socket};
-use crate::util::metrics;
 
 /// The steps of each call of a handler, for events and disconnects. An application can replace
 /// them for all controllers of a server with

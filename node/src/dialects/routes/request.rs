@@ -15,6 +15,7 @@ use super::route_error::{ErrorBody, MAX_FORWARDS, RouteError};
 use super::router::BoxRoute;
 use super::{Params, Routes, RoutesState, cookies};
 use crate::adapter::{Activity, EventProblem};
+use crate::metrics;
 use crate::protocol::socketio::{Payload, Raw, explain_argument, from_element, to_payload};
 use crate::server::{
     Ack, Context, Disclosure, ExtractError, FromContext, HandshakeDetails, Occasion, Session,
@@ -24,7 +25,6 @@ use crate::state::SessionId;
 use crate::util::errors::WithCauses;
 use crate::util::limits::WarningLimit;
 use crate::util::lock::Lock as _;
-use crate::util::metrics;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
 

@@ -30,10 +30,10 @@ use crate::gateway::planted::GatewayBug;
 use crate::gateway::protocol::{AgentCommand, Frames, Hello, Notice, TICK, VERSION, parse_message};
 use crate::gateway::router::WorkerId;
 use crate::gateway::{AgentEntry, Gateway};
+use crate::metrics::worker_metrics::LINKS_REFUSED;
 use crate::state::NodeId;
 use crate::util::fairness::yield_to_ready;
 use crate::util::lock::Lock as _;
-use crate::util::metrics::worker_metrics::LINKS_REFUSED;
 use crate::util::ticks::{Ticks, every};
 
 /// How many notices may wait for an agent. Further ones are dropped, and their routers repeat

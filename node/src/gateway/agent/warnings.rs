@@ -4,9 +4,9 @@ use tracing::{debug, warn};
 
 use super::link::Link;
 use crate::gateway::protocol::{Json, SocketNumber};
+use crate::metrics::worker_metrics::FRAMES_REFUSED;
 use crate::server::ErrorKind;
 use crate::server::auth::ADMIN_NAMESPACE;
-use crate::util::metrics::worker_metrics::FRAMES_REFUSED;
 
 /// The codes of the causes that only the gateway has. The others are the names of [`ErrorKind`].
 pub(super) mod code {

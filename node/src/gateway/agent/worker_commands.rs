@@ -15,9 +15,9 @@ use crate::gateway::planted::GatewayBug;
 use crate::gateway::protocol::{
     SocketAction, SocketNumber, UNWANTED_ACK, WorkerCommand, WorkerFrame, WorkerReply, slot_of,
 };
+use crate::metrics::{CLIENT_LIMITS, DROPS_VOLATILE};
 use crate::raft::ProposalQueue;
 use crate::server::ErrorKind;
-use crate::util::metrics::{CLIENT_LIMITS, DROPS_VOLATILE};
 
 /// How much of an invalid frame a warning quotes.
 const QUOTED_CHARS: usize = 80;

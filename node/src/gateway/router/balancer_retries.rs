@@ -6,8 +6,8 @@
 use std::sync::atomic::Ordering;
 
 use crate::gateway::Gateway;
+use crate::metrics::worker_metrics::HANDSHAKES_PASSED_ON;
 use crate::server::Handshake;
-use crate::util::metrics::worker_metrics::HANDSHAKES_PASSED_ON;
 
 /// With this header, a balancer promises to retry at another node after the status 503.
 const HEADER: &str = "flotilla-retry";

@@ -4,11 +4,11 @@ use tracing::warn;
 
 use crate::adapter::{Activity, EventProblem};
 use crate::gateway::protocol::{DropCause, DroppedEvent};
+use crate::metrics::DROPS_EVENT_WORKER;
 use crate::protocol::engineio::ServerCause;
 use crate::protocol::socketio::Payload;
 use crate::server::Socket;
 use crate::util::limits::shorten;
-use crate::util::metrics::DROPS_EVENT_WORKER;
 
 pub(super) fn count_drop(socket: &Socket, event: &Payload, cause: &'static str) {
     DROPS_EVENT_WORKER.add(1);

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use crate::gateway::protocol::SocketNumber;
-use crate::util::metrics::events::PublicAddress;
+use crate::metrics::events::PublicAddress;
 
 const MAX_SOCKETS: usize = 1024;
 

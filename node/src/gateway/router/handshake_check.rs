@@ -19,6 +19,7 @@ use super::checking_worker::{AskedWorker, Wanted};
 use super::routing::{KeptRequest, WorkerQuestion};
 use crate::gateway::Gateway;
 use crate::gateway::protocol::{Abilities, parse_http_verdict};
+use crate::metrics::worker_metrics::CLIENTS_TURNED_AWAY;
 use crate::protocol::engineio::ServerCause;
 use crate::server::{ConnectError, HandshakeDetails, NoWorker, Socket};
 use crate::transport::{
@@ -26,7 +27,6 @@ use crate::transport::{
     PartialAccess, Question, RequestKind,
 };
 use crate::util::limits::WarningLimit;
-use crate::util::metrics::worker_metrics::CLIENTS_TURNED_AWAY;
 
 /// What a client reads in the 503 if no worker can serve it.
 pub(super) const NO_BACKEND: &str = "no backend";

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
+use crate::metrics::events::Visitor;
 use crate::server::Handshake;
 use crate::util::lock::Lock as _;
-use crate::util::metrics::events::Visitor;
 
 /// At this size, the node forgets its [`ReturningClients`]. Each then needs one more attempt.
 const MAX_RETURNING_CLIENTS: usize = 10_000;

@@ -17,14 +17,14 @@ use crate::adapter::Activity;
 use crate::gateway::planted::GatewayBug;
 use crate::gateway::protocol::{ConnectionNumber, Json, OLDEST_CLAIM, SocketNumber, Verdict};
 use crate::gateway::{Gateway, Placement};
+use crate::metrics::DROPS_EVENT_ENDED;
+use crate::metrics::worker_metrics::CLIENTS_TURNED_AWAY;
 use crate::protocol::engineio::ServerCause;
 use crate::server::{
     ConnectError, EventError, Io, NamespaceHandle, NoWorker, ParentNamespace, Reason,
     RecoveryChecker, RoomEvent, Socket,
 };
 use crate::transport::PartialAccess;
-use crate::util::metrics::DROPS_EVENT_ENDED;
-use crate::util::metrics::worker_metrics::CLIENTS_TURNED_AWAY;
 
 /// Adds the parent that creates a namespace only if a worker says that it exists.
 pub(crate) fn add_parent(io: &Io, gateway: Weak<Gateway>) -> ParentNamespace {

@@ -14,9 +14,9 @@ use crate::gateway::Gateway;
 #[cfg(feature = "planted-bugs")]
 use crate::gateway::planted::GatewayBug;
 use crate::gateway::protocol::ConnectionNumber;
+use crate::metrics::worker_metrics::SOCKETS_UNSERVED;
 use crate::protocol::engineio::ServerCause;
 use crate::util::limits::WarningLimit;
-use crate::util::metrics::worker_metrics::SOCKETS_UNSERVED;
 use crate::util::ticks::every;
 
 const CHECK: Duration = Duration::from_secs(1);

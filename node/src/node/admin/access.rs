@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use http::HeaderMap;
 
 use crate::config::AdminToken;
-use crate::util::net::{bearer, relay_header};
+use crate::net::{bearer, relay_header};
 
 /// Where a connection comes from.
 #[derive(Clone, Copy, Debug)]

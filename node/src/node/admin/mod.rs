@@ -29,11 +29,11 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
 
+use crate::net::{Admission, GuardedAcceptor, http_server};
 use crate::node::telemetry::Exporter;
 use crate::operations::diagnostics::{Diagnostics, ServiceMonitor, ServiceStatus};
 use crate::operations::rebalance::Rebalancer;
 use crate::transport::skip_proxy_header;
-use crate::util::net::{Admission, GuardedAcceptor, http_server};
 use access::{AccessDenied, Source};
 
 pub(crate) use crate::config::AdminToken;

@@ -24,8 +24,8 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, error, info, warn};
 
 use super::{Admin, HEADER_TIMEOUT, MAX_CONNECTIONS, probe_response};
+use crate::net::{Admission, GuardedAcceptor, http_server};
 use crate::raft::OwnThreads;
-use crate::util::net::{Admission, GuardedAcceptor, http_server};
 
 const CHECK: &[u8] = b"GET /readyz ";
 

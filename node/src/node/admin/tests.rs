@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::util::metrics::NodeGauges;
+use crate::metrics::NodeGauges;
 
 fn admin(ready: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Admin {
     Admin::new(Exporter::of_node(NodeGauges::default), ready, CancellationToken::new())

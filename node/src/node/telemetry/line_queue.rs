@@ -21,8 +21,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::metrics::LOG_LINES_DROPPED;
 use crate::util::lock::Lock as _;
-use crate::util::metrics::LOG_LINES_DROPPED;
 
 const CAPACITY_BYTES: usize = 1024 * 1024;
 

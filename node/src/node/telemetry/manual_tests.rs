@@ -8,7 +8,7 @@ use std::fs;
 use regex::Regex;
 
 use super::Exporter;
-use crate::util::metrics::{self, NodeGauges};
+use crate::metrics::{self, NodeGauges};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md");
 

@@ -22,11 +22,11 @@ use tracing_subscriber::{EnvFilter, Layer};
 
 use crate::config::{LogConfig, LogFormat};
 use crate::dialects::routes::most_detailed_log_level;
+use crate::metrics::events::EventMonitor;
+use crate::metrics::{self as ours, Delays, NodeGauges, Sample};
 use crate::server::Io;
 use crate::util::errors::write_with_causes;
 use crate::util::interim_log;
-use crate::util::metrics::events::EventMonitor;
-use crate::util::metrics::{self as ours, Delays, NodeGauges, Sample};
 use standard_error::{QueuedStderr, Starter};
 use text_fields::TextFields;
 use unique_keys::UniqueKeys;

@@ -12,7 +12,7 @@ use std::{ptr, thread};
 use tracing::warn;
 
 use super::line_queue::LineQueue;
-use crate::util::metrics::LOG_LINES_DROPPED;
+use crate::metrics::LOG_LINES_DROPPED;
 use crate::util::ticks::sleep_about;
 
 /// The status warns of a write that lasts this long.

@@ -8,10 +8,10 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::ui_events::write_event;
+use crate::metrics;
 use crate::protocol::socketio::to_json;
 use crate::server::Io;
 use crate::util::lock::Lock as _;
-use crate::util::metrics;
 
 /// The time between two events. The page takes a node for unhealthy after 10 s without one.
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::redaction::hide_in_text;
-use crate::util::metrics::events::{CONNECT_EVENT, Finding, Symptom};
+use crate::metrics::events::{CONNECT_EVENT, Finding, Symptom};
 
 /// The number of findings that one node reports.
 pub(super) const MAX_FINDINGS: usize = 100;

@@ -19,13 +19,13 @@ use super::verdict::Emit;
 use crate::adapter::{
     Activity, EventProblem, FinishEmit, Observer, Pushed, Recipient, RefusedConnect, SocketChange,
 };
+use crate::metrics::events::CONNECT_EVENT;
 use crate::operations::admin_ui;
 use crate::protocol::socketio::Payload;
 use crate::server::Io;
 use crate::state::{Namespace, Packet, SocketId, State, Target, USER_KEY};
 use crate::util::limits::WarningLimit;
 use crate::util::lock::Lock as _;
-use crate::util::metrics::events::CONNECT_EVENT;
 
 const MAX_WATCHES: usize = 16;
 

@@ -12,11 +12,11 @@ use super::event_warnings::{MAX_FINDINGS, event_warnings};
 use super::silent_nodes::SilentNodes;
 use crate::adapter::{CallFailure, Cluster, NodeCall};
 use crate::gateway::{Gateway, GatewayReport, WorkerReport};
+use crate::metrics::TableUsage;
+use crate::metrics::events::Finding;
+use crate::metrics::waits::long_seconds;
 use crate::push::ClientEvents;
 use crate::raft::GroupMember;
-use crate::util::metrics::TableUsage;
-use crate::util::metrics::events::Finding;
-use crate::util::metrics::waits::long_seconds;
 use crate::util::ticks::sleep_about;
 
 const REPORT: NodeCall<(), NodeServices> = NodeCall::new(",status", "services");

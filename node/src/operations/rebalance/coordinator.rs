@@ -8,8 +8,8 @@ use tracing::{info, warn};
 use super::run::{CloseOrder, Run, Step, Survey};
 use super::shares::Loads;
 use super::trigger::Trigger;
+use crate::metrics;
 use crate::state::NodeId;
-use crate::util::metrics;
 
 /// The run of a command pauses if no command has asked for this long, as after Ctrl-C.
 const PAUSE_AFTER: Duration = Duration::from_secs(2);

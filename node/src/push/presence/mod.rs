@@ -17,13 +17,13 @@ use tracing::{debug, error, warn};
 
 use super::webhook::Webhook;
 use crate::gateway::Gateway;
+use crate::metrics::presence_metrics::CANCELLED_EVENTS;
 use crate::raft::{Raft, Status};
 use crate::server::{Io, room_names};
 use crate::state::{
     Audience, Change, NO_AUDIENCE, PresenceRooms, PresenceRules, PresenceStep, Tracker, TrackerTime,
 };
 use crate::util::errors::ErrorKind;
-use crate::util::metrics::presence_metrics::CANCELLED_EVENTS;
 use crate::util::random;
 use crate::util::ticks::every;
 

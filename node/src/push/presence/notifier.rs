@@ -11,12 +11,12 @@ use tracing::{debug, info, warn};
 
 use super::pacing::{FIRST_PAUSE, Pacing, asked_pause};
 use super::{PresenceTasks, STANDBY_INTERVAL};
+use crate::metrics::presence_metrics::{CONFIRMED_EVENTS, PRESENCE_BATCHES};
 use crate::push::webhook::{Webhook, read_body, retry_after, wrong_status};
 use crate::server::PresenceEvent;
 use crate::state::{Change, EventQueue};
 use crate::util::failure_log::{Failure, FailureLog};
 use crate::util::limits::shorten;
-use crate::util::metrics::presence_metrics::{CONFIRMED_EVENTS, PRESENCE_BATCHES};
 
 /// With its envelope, a batch stays below 64 KiB. Common frameworks refuse bodies of more than
 /// 100 kB, which would block the queue for ever.

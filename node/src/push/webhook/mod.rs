@@ -17,11 +17,11 @@ use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use sha2::{Digest as _, Sha256};
 
+use crate::net::PooledClient;
 use crate::raft::{Clock, system_clock};
 use crate::server::Secret;
 use crate::state::iso_time;
 use crate::util::failure_log::Failure;
-use crate::util::net::PooledClient;
 
 /// The least that Standard Webhooks allows.
 const MIN_KEY_BYTES: usize = 24;

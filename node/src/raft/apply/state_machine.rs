@@ -17,6 +17,8 @@ use super::compaction::SnapshotSize;
 use super::effect_batch::EffectBatch;
 use super::packet_states::KeptEntry;
 use super::view::SharedState;
+use crate::metrics;
+use crate::net::Progress;
 use crate::raft::base::types::{
     Entry, LogId, ProposalResult, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
@@ -24,8 +26,6 @@ use crate::raft::network::wire::{decode_proposal, decode_with_markers};
 use crate::raft::storage::log::SyncWaiter;
 use crate::raft::storage::snapshot_files::{Snapshots, decode_state};
 use crate::state::{Applied, Change, LogPosition, MANY_SOCKETS, Owner, Proposal, State, Verdict};
-use crate::util::metrics;
-use crate::util::net::Progress;
 
 /// How many entries are applied, at most, before their effects are handed over. Each batch
 /// reserves memory for this many entries.

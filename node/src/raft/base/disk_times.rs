@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::election_pace::ElectionPace;
+use crate::metrics;
 use crate::util::lock::Lock as _;
-use crate::util::metrics;
 
 /// A disk is slow if all its syncs take this long, for [`SLOW_PERIOD`].
 pub(in crate::raft) const SLOW_SYNC: Duration = Duration::from_millis(150);

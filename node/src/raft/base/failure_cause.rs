@@ -4,9 +4,9 @@ use std::sync::Once;
 
 use tracing::{debug, error, warn};
 
+use crate::metrics;
 use crate::state::{Change, FeatureLevel};
 use crate::util::errors::ErrorKind;
-use crate::util::metrics;
 
 /// The exact cause behind an [`ErrorKind`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

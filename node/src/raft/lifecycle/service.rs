@@ -21,6 +21,7 @@ use super::append_pipeline::append_all;
 use super::heartbeats;
 use super::lost_commits::{self, AppliedBefore};
 use super::snapshot_chunks::{collect_chunks, next_chunk};
+use crate::net::Progress;
 use crate::raft::apply::state_machine::Consensus;
 use crate::raft::base::types::{LogId, Snapshot, TypeConfig};
 use crate::raft::membership;
@@ -38,7 +39,6 @@ use crate::raft::proposals::batch_timing::Proposer;
 use crate::raft::proposals::leader_client::{AttemptError, propose_here};
 use crate::state::{FeatureLevel, NodeId};
 use crate::util::limits::WarningLimit;
-use crate::util::net::Progress;
 
 /// The gRPC services of `raft.proto` and `parcels.proto`.
 #[derive(Clone, Debug)]

@@ -7,12 +7,12 @@ use openraft::metrics::RaftServerMetrics;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
+use crate::metrics;
 use crate::raft::apply::state_machine::Consensus;
 use crate::raft::base::types::TypeConfig;
 use crate::raft::network::client_pool::ClientPool;
 use crate::raft::proposals::leader_client::KnownLeader;
 use crate::raft::proposals::single_node::SingleNode;
-use crate::util::metrics;
 
 /// Resolves when the leader changes.
 #[derive(Debug)]

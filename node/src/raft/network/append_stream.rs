@@ -20,8 +20,8 @@ use super::append_body::append_body;
 use super::client_pool::MemberChannel;
 use super::outgoing::Outgoing;
 use super::wire;
+use crate::net::Progress;
 use crate::raft::base::types::{Entry, TypeConfig};
-use crate::util::net::Progress;
 
 /// How long a follower may take to accept a stream. That may need a new connection.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);

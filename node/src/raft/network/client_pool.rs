@@ -19,10 +19,10 @@ use super::rivals::Rivals;
 use super::roles::Roles;
 use super::sender_threads::SenderThreads;
 use super::transfers::Transfers;
+use crate::net::{Dialer, Progress};
 use crate::raft::base::agreed_level::AgreedLevel;
 use crate::state::NodeId;
 use crate::util::lock::Lock as _;
-use crate::util::net::{Dialer, Progress};
 
 pub(crate) const CLUSTER_KEY: &str = "flotilla-cluster";
 

@@ -14,9 +14,9 @@ use std::time::Duration;
 use flotilla_proto::raft as proto;
 use tokio::time::Instant;
 
+use crate::net::Progress;
 use crate::state::NodeId;
 use crate::util::lock::Lock as _;
-use crate::util::net::Progress;
 
 /// A transfer is under way if its bytes have moved within this time.
 pub(crate) const RECENT: Duration = Duration::from_millis(1500);

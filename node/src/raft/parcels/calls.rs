@@ -16,13 +16,13 @@ use tracing::debug;
 use super::Parcels;
 use super::patience::MIN_PATIENCE;
 use super::store::ParcelId;
+use crate::metrics;
+use crate::net::Progress;
 use crate::raft::base::planted::ParcelBug;
 use crate::raft::network::client_pool::ParcelClient;
 use crate::raft::network::wire::decode_change;
 use crate::state::{Effect, Keepers, NodeId, Owner};
 use crate::util::lock::Lock as _;
-use crate::util::metrics;
-use crate::util::net::Progress;
 use crate::util::ticks::every;
 
 /// How often a node that fetches looks at its calls.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::queue::ChangeQueue;
+use crate::net::Progress;
 use crate::raft::network::transfers::MAX_EXTENSION;
-use crate::util::net::Progress;
 
 /// A change expires when its own deadline has passed, and no large transfer has moved for the
 /// timeout. It waits at most [`MAX_EXTENSION`] times the timeout, and no longer than usual while

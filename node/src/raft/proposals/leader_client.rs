@@ -16,11 +16,11 @@ use tonic::Streaming;
 use tracing::debug;
 
 use super::batch_timing::Destination;
+use crate::metrics;
 use crate::raft::apply::state_machine::Consensus;
 use crate::raft::base::types::{EncodedProposal, MemberInfo, ProposalResult};
 use crate::raft::network::client_pool::{ClientPool, ConnectionKind};
 use crate::state::NodeId;
-use crate::util::metrics;
 
 /// The current leader, as far as this node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

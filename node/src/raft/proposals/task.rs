@@ -18,6 +18,8 @@ use super::leader_client::{AttemptError, Propose};
 use super::queue::{ChangeQueue, refuse};
 use super::queue_contents::QueuedChange;
 use super::send_progress::{AfterFailure, SendProgress};
+use crate::metrics;
+use crate::net::Progress;
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::own_registration::OwnRegistration;
 use crate::raft::base::cluster_clock::Clock;
@@ -28,8 +30,6 @@ use crate::raft::base::types::ProposalResult;
 use crate::raft::network::wire::encode_with_markers;
 use crate::raft::parcels::Parcels;
 use crate::state::{Incarnation, NodeId, Owner, Proposal};
-use crate::util::metrics;
-use crate::util::net::Progress;
 
 /// How long an attempt may take to reach the leader. Once it has sent the proposal, it lasts as long
 /// as that leader and the stream to it: a repeat would only add to the load.

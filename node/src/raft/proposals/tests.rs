@@ -13,6 +13,7 @@ use super::batcher::Batcher;
 use super::leader_client::{AttemptError, Propose};
 use super::queue_contents::{MAX_CHANGE_BYTES, MAX_DEFERRAL};
 use super::*;
+use crate::net::Progress;
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::own_registration::OwnRegistration;
 use crate::raft::base::agreed_level::AgreedLevel;
@@ -22,7 +23,6 @@ use crate::raft::network::wire::decode_proposal;
 use crate::state::{
     Incarnation, NodeId, Outcome, Pid, Proposal, Rooms, SessionId, SocketUp, State,
 };
-use crate::util::net::Progress;
 
 const ME: NodeId = 1;
 const INCARNATION: Incarnation = 1;

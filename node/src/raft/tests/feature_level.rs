@@ -152,7 +152,7 @@ async fn old_node_is_refused_if_the_level_rises_while_its_join_waits() {
 async fn log_with_an_unknown_change_ends_the_node_and_names_the_reason() {
     let mut machines = Machines::new(1, 1).await;
     machines.start_all().await.remove(0).kill().await;
-    let options = machines.options(0, crate::util::net::Dialer::tcp());
+    let options = machines.options(0, crate::net::Dialer::tcp());
     let mut log = LogStore::open(&options.data_dir.join("log"), Durability::Os).unwrap();
     // An encoded `Proposal` whose field `changes` has one empty change of kind 99.
     let unknown = Bytes::from_static(&[0x2a, 0x03, 0x9a, 0x06, 0x00]);

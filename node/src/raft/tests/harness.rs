@@ -12,6 +12,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::net::{self, Dialer};
 use crate::protocol::socketio::Payload;
 use crate::raft::config::{ClusterConfig, Durability, RaftConfig};
 use crate::raft::{Delivery, DeliveryEvent, Options, Raft, RaftStartError, Status, Threads};
@@ -19,7 +20,6 @@ use crate::state::{
     Change, Effect, LogPosition, Packet, Pid, SessionId, SessionKeys, SocketId, SocketUp, State,
     Target,
 };
-use crate::util::net::{self, Dialer};
 
 /// How long a condition may take on a busy machine.
 pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(30);

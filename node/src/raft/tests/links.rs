@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-use crate::util::net::{BoxedIo, Dialer};
+use crate::net::{BoxedIo, Dialer};
 
 /// The connections that are cut: from the dialing node to the other.
 #[derive(Clone, Default)]

@@ -4,11 +4,11 @@ use std::fs;
 use std::time::Duration;
 
 use super::harness::{Machines, TestNode, eventually, leader, packet};
+use crate::net::Dialer;
 use crate::raft::config::Durability;
 use crate::raft::membership::leader::timekeeping::keep_time;
 use crate::raft::{Options, RemoveError, inspect, last_entry, recover};
 use crate::state::{Change, Outcome, SessionId, State};
-use crate::util::net::Dialer;
 
 fn session_put(session: SessionId) -> Change {
     Change::SessionPut { session, expected: 0, salt: 0, value: r#"{"a":1}"#.into() }

@@ -8,9 +8,9 @@ use flotilla_proto::raft as proto;
 
 use super::harness::{Machines, TEST_TIMEOUT, TestNode, eventually, leader, packet, start_raft};
 use super::links::Links;
+use crate::net::Dialer;
 use crate::raft::{RaftStartError, Status, membership, recover};
 use crate::state::{FeatureLevel, Outcome};
-use crate::util::net::Dialer;
 
 async fn reports(node: &TestNode, text: &str) {
     eventually(text, || node.raft.findings().iter().any(|finding| finding.contains(text))).await;

@@ -9,10 +9,10 @@ use super::harness::{
     Machines, ReceivedPackets, TestNode, eventually, files_in, leader, packet, socket_up,
     start_raft,
 };
+use crate::net;
 use crate::raft::config::Durability;
 use crate::raft::{MemoryDisk, Options, RaftStartError, Role, Threads, inspect};
 use crate::state::{Change, Outcome, SessionId, SocketId};
-use crate::util::net;
 
 fn session_put(session: SessionId, value: &str) -> Change {
     Change::SessionPut { session, expected: 0, salt: 0, value: value.to_owned().into() }

@@ -8,6 +8,7 @@ use openraft::EntryPayload;
 use openraft::storage::RaftStateMachine as _;
 
 use super::harness::TEST_TIMEOUT;
+use crate::net::Progress;
 use crate::raft::apply::apply_outputs::ApplyOutputs;
 use crate::raft::apply::state_machine::StateMachine;
 use crate::raft::apply::view::SharedState;
@@ -17,7 +18,6 @@ use crate::raft::storage::snapshot_files::Snapshots;
 use crate::state::{
     Change, MANY_SOCKETS, NodeUp, Pid, Proposal, Rooms, SessionId, SocketId, SocketUp, State,
 };
-use crate::util::net::Progress;
 
 /// The first entry registers the node that proposes the others.
 fn entry(index: u64, change: Change) -> Entry {

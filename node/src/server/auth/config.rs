@@ -12,9 +12,9 @@ use serde::{Deserialize, Deserializer};
 use super::claims::is_template;
 use super::key_file::wrong_format;
 use super::secret::Secret;
+use crate::net::{is_public_key, public_keys_in};
 use crate::protocol::engineio::InvalidSetting;
 use crate::state::USER_KEY;
-use crate::util::net::{is_public_key, public_keys_in};
 
 /// RFC 7518, section 3.2.
 const MIN_SECRET_BYTES: usize = 32;

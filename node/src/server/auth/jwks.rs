@@ -15,8 +15,8 @@ use super::jwt::Jwt;
 use super::key_set::KeySet;
 use super::refusal::TokenRefusal;
 use super::unknown_keys::{Loaded, UnknownKeys};
+use crate::metrics::push_metrics::JWKS_LOADS;
 use crate::util::limits::WarningLimit;
-use crate::util::metrics::push_metrics::JWKS_LOADS;
 
 const INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// The time between two attempts while the last one has failed, unless the provider asks for more.

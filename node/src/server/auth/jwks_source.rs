@@ -10,7 +10,7 @@ use tokio::io::AsyncReadExt as _;
 
 use super::config::AuthConfig;
 use super::unknown_keys::max_age;
-use crate::util::net::send_request_through;
+use crate::net::send_request_through;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const MAX_BYTES: usize = 256 << 10;

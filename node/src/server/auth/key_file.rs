@@ -5,7 +5,7 @@ use std::io::Read as _;
 use super::config::AuthConfig;
 use super::jwks_source::{MAX_BYTES, TOO_LARGE};
 use super::key_set::KeySet;
-use crate::util::net::{is_public_key, public_keys_in};
+use crate::net::{is_public_key, public_keys_in};
 
 /// The first byte of a key or certificate in DER.
 const SEQUENCE: u8 = 0x30;

@@ -10,8 +10,8 @@ use serde_json::Value;
 use super::config::AuthConfig;
 use super::jwt::{Jwt, algorithm_named};
 use super::refusal::TokenRefusal;
+use crate::net::public_keys_in;
 use crate::util::limits::shorten;
-use crate::util::net::public_keys_in;
 
 /// A token without a `kid` is tried with at most this many keys of a JWKS.
 const MAX_TRIED_KEYS: usize = 8;

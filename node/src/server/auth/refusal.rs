@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::util::metrics::push_metrics::TokenOutcome;
+use crate::metrics::push_metrics::TokenOutcome;
 
 /// No text has any part of the token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

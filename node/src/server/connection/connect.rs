@@ -21,6 +21,7 @@ use tracing::{debug, error};
 
 use super::login::{Login, log_in, start_over_if_outdated};
 use crate::adapter::{Claim, ConnectSession, Encoded, Phase, RefusedConnect};
+use crate::metrics::{self, RecoveryRefusal};
 use crate::protocol::engineio::{DISCONNECTS_TARGET, Revision, ServerCause};
 use crate::protocol::socketio::Payload;
 use crate::protocol::socketio::codec::Kind;
@@ -34,7 +35,6 @@ use crate::server::objects::server_object::Io;
 use crate::server::objects::socket_object::Socket;
 use crate::state::{ClaimRefusal, Outcome, Rooms};
 use crate::util::errors::ErrorKind;
-use crate::util::metrics::{self, RecoveryRefusal};
 
 /// How long a CONNECT waits for a quorum before the node closes the connection.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);

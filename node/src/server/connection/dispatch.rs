@@ -11,6 +11,7 @@
 
 use super::event_failure::EventFailure;
 use crate::adapter::{Activity, EventProblem};
+use crate::metrics;
 use crate::protocol::socketio::Payload;
 use crate::server::base::event_values::EventError;
 use crate::server::handlers::ack::{Ack, AckGuard};
@@ -19,7 +20,6 @@ use crate::server::objects::handler_call::{AckOnce, BoxEventMiddleware, Context,
 use crate::server::objects::socket_object::Socket;
 use crate::server::socket::companions;
 use crate::server::socket::socket_listeners::Interceptors;
-use crate::util::metrics;
 
 /// Handles one event. As with the official server, the catch-all listeners also get the events
 /// that the middleware then rejects.

@@ -6,11 +6,11 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::metrics::push_metrics::TEMPORARY_FAILURES;
 use crate::raft::Status;
 use crate::server::handlers::ack::Ack;
 pub(crate) use crate::server::handlers::failure_ack::EventFailure;
 use crate::server::objects::socket_object::Socket;
-use crate::util::metrics::push_metrics::TEMPORARY_FAILURES;
 
 /// How long an event waits for the end of a temporary failure. The manual's `ackTimeout` is longer,
 /// so that a client does not retry an event that still waits.

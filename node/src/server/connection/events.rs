@@ -7,11 +7,11 @@ use super::event_failure::MAX_WAIT;
 use super::waiting_handlers::HandlerLoad;
 use super::{ConnectionSockets, dispatch, publish, renewal};
 use crate::adapter::Activity;
+use crate::metrics;
+use crate::metrics::push_metrics::TEMPORARY_FAILURES;
 use crate::protocol::socketio::Payload;
 use crate::server::base::handler_calls::HandlerCalls;
 use crate::server::objects::socket_object::Socket;
-use crate::util::metrics;
-use crate::util::metrics::push_metrics::TEMPORARY_FAILURES;
 
 impl ConnectionSockets {
     pub(super) fn handle_event(&mut self, namespace: &str, ack_id: Option<u64>, payload: &Payload) {

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use crate::adapter::{Claim, PidBinding};
+use crate::metrics::push_metrics::TokenOutcome;
 use crate::protocol::engineio::{DISCONNECTS_TARGET, ServerCause};
 use crate::raft::{NewSocket, ShownToken};
 use crate::server::auth::{Grant, Rights, TokenRefusal, Tokens, USER_KEY};
@@ -24,7 +25,6 @@ use crate::server::objects::socket_object::{ConnectionUser, HeldToken, Socket};
 use crate::server::session::SessionUpdate;
 use crate::state::{self, Change, Outcome, SessionEdit, Target, TokenLogin};
 use crate::util::errors::ErrorKind;
-use crate::util::metrics::push_metrics::TokenOutcome;
 
 /// A client whose token was accepted, until its socket is committed.
 pub(super) struct Login {

@@ -52,6 +52,7 @@ use super::namespace::namespace_table::NamespaceGuard;
 use super::objects::server_object::Io;
 use super::objects::socket_object::{SharedConnection, Socket};
 use crate::adapter::{Activity, Adapter, Ending, Outbox, Phase};
+use crate::metrics;
 use crate::protocol::engineio::{
     CloseReason, DISCONNECTS_TARGET, Message, TransportKind, query_parameter,
 };
@@ -60,7 +61,6 @@ use crate::protocol::socketio::{InNamespace, NamespaceMap, Output};
 use crate::state::{SessionId, SocketId};
 use crate::transport::{ConnectionHandler, ConnectionOptions, DropCounter, Handshake};
 use crate::util::limits::RateUsage;
-use crate::util::metrics;
 
 /// One connection and its sockets. The connection's task owns this value.
 pub(crate) struct ConnectionSockets {

@@ -9,6 +9,7 @@ use super::event_failure::asks_for_error_acks;
 use super::phase_steps::Handled;
 use super::{ConnectTime, ConnectionSockets, SocketEntry, connect};
 use crate::adapter::{Claim, ConnectAuth, Recipient, RefusedConnect};
+use crate::metrics;
 use crate::protocol::engineio::{Revision, ServerCause};
 use crate::protocol::socketio;
 use crate::protocol::socketio::ProtocolError;
@@ -24,7 +25,6 @@ use crate::server::objects::socket_object::Socket;
 use crate::state::{SessionId, SocketId};
 use crate::transport::ForeignOrigin;
 use crate::util::limits::RateUsage;
-use crate::util::metrics;
 
 /// A connection that is in this many dynamic namespaces cannot create more. Each namespace takes
 /// about 15 KiB in addition to its socket, so the client takes less than 100 MiB in all.

@@ -8,14 +8,14 @@ use tokio::time::Instant;
 
 use super::event_failure::EventFailure;
 use crate::adapter::Activity;
+use crate::metrics;
+use crate::metrics::push_metrics::PublishOutcome;
 use crate::protocol::engineio::Revision;
 use crate::protocol::socketio::Payload;
 use crate::server::auth::USER_KEY;
 use crate::server::base::publish_rules::PublishRules;
 use crate::server::objects::socket_object::Socket;
 use crate::util::limits::RateUsage;
-use crate::util::metrics;
-use crate::util::metrics::push_metrics::PublishOutcome;
 
 pub(super) const PUBLISH_EVENT: &str = "flotilla:publish";
 

@@ -15,6 +15,7 @@ use tracing::debug;
 use super::ConnectionSockets;
 use super::event_failure::{EventFailure, RetryWindow};
 use super::login::{as_stored, merge, record, start_over};
+use crate::metrics::push_metrics::{TOKEN_EXPIRIES, TokenOutcome};
 use crate::protocol::engineio::ServerCause;
 use crate::protocol::socketio::Payload;
 use crate::server::auth::{
@@ -25,7 +26,6 @@ use crate::server::handlers::handler;
 use crate::server::objects::socket_object::{HeldToken, Socket};
 use crate::state::{Change, Login, Outcome, SessionEdit, SessionId};
 use crate::util::errors::ErrorKind;
-use crate::util::metrics::push_metrics::{TOKEN_EXPIRIES, TokenOutcome};
 
 /// The event with which a client hands in a token. The application does not see it.
 pub(super) const TOKEN_EVENT: &str = "flotilla:token";

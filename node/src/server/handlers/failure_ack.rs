@@ -5,9 +5,9 @@
 
 use serde_json::{Value, json};
 
+use crate::metrics::push_metrics::TEMPORARY_FAILURES;
 use crate::protocol::socketio::Payload;
 use crate::server::objects::socket_object::Socket;
-use crate::util::metrics::push_metrics::TEMPORARY_FAILURES;
 
 pub(crate) const INTERNAL_ERROR: &str = "internal server error";
 

@@ -13,6 +13,8 @@ use super::extract::FromContext;
 use super::failure_ack::INTERNAL_ERROR;
 use super::handler_result::{HandlerResult, UnitByDefault};
 use crate::adapter::{Activity, Cluster, EventProblem, Phase};
+use crate::metrics;
+use crate::metrics::events::CONNECT_EVENT;
 use crate::protocol::socketio::{Payload, argument_number, explain_arguments};
 use crate::server::base::event_values::ExtractError;
 use crate::server::base::handler_calls::HandlerCalls;
@@ -20,8 +22,6 @@ use crate::server::objects::handler_call::{BoxHandler, Context, HandlerFuture, O
 use crate::server::objects::socket_object::{Reporter, Socket};
 use crate::state::SocketId;
 use crate::util::limits::{WarningLimit, shorten};
-use crate::util::metrics;
-use crate::util::metrics::events::CONNECT_EVENT;
 
 /// A handler: an async function with up to six arguments that implement [`FromContext`]. It
 /// returns a [`HandlerResult`].

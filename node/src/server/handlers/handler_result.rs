@@ -9,13 +9,13 @@ use tracing::{debug, warn};
 use super::ack::ErrorAck;
 use super::disclosure::Disclosure;
 use crate::adapter::{Activity, EventProblem};
+use crate::metrics::events::CONNECT_EVENT;
 use crate::server::base::event_values::ExtractError;
 use crate::server::broadcast::receipts::Agreed;
 use crate::server::objects::handler_call::{Context, HandlerFuture, Occasion};
 use crate::server::objects::socket_object::Socket;
 use crate::server::session::SessionUpdate;
 use crate::util::limits::{WarningLimit, shorten};
-use crate::util::metrics::events::CONNECT_EVENT;
 
 /// The return type of a [`Handler`](crate::server::Handler).
 ///

@@ -19,6 +19,7 @@ use super::server_object::Io;
 use crate::adapter::{
     Activity, Adapter, Cluster, Encoded, EventProblem, Phase, PidBinding, Recipient,
 };
+use crate::metrics::events::{CONNECT_EVENT, PublicAddress, Sender};
 use crate::protocol::engineio::forwarded_origin;
 use crate::protocol::socketio::to_well_formed;
 use crate::server::auth::{Credentials, HeldLogin, Rights};
@@ -28,7 +29,6 @@ use crate::server::base::session_store::sessions::SessionRef;
 use crate::state::{NO_CLAIM, Rooms, SessionId, SocketId};
 use crate::transport::Handshake;
 use crate::util::lock::Lock as _;
-use crate::util::metrics::events::{CONNECT_EVENT, PublicAddress, Sender};
 
 /// One client in one namespace: `socket` in Socket.IO.
 ///

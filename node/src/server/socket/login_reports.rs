@@ -5,9 +5,9 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use crate::adapter::{Activity, EventProblem, RefusedConnect};
+use crate::metrics::events::{CONNECT_EVENT, Visitor};
 use crate::server::objects::server_object::Io;
 use crate::server::objects::socket_object::Socket;
-use crate::util::metrics::events::{CONNECT_EVENT, Visitor};
 
 impl Io {
     pub(crate) fn report_denied_handshakes(&self) {

@@ -39,13 +39,13 @@ use super::objects::socket_object::{
     CollectedRooms, MiddlewareRooms, PreviousSocket, Socket, SocketInner,
 };
 use crate::adapter::{Activity, Claim, Phase, SocketHandler};
+use crate::metrics::{self, RecoveryRefusal};
 use crate::protocol::engineio::Revision;
 use crate::protocol::socketio::codec::Kind;
 use crate::protocol::socketio::{Payload, to_payload};
 use crate::raft::Receipt;
 use crate::state::{NodeId, Rooms, Target, max_rooms};
 use crate::util::errors::ErrorKind;
-use crate::util::metrics::{self, RecoveryRefusal};
 use conn::Conn;
 use data_copies::MAX_COPIED_BYTES;
 

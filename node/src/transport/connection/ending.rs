@@ -23,6 +23,7 @@ use super::connection_registry::RegistryGuard;
 use super::end_rules::{ConnectionStage, EndMode, closing};
 use super::{ActiveTransport, ConnectionTask};
 use crate::adapter::{Encoded, Outbox};
+use crate::metrics;
 use crate::protocol::engineio::{CloseCause, CloseReason, DISCONNECTS_TARGET, Packet, ServerCause};
 use crate::state::SocketId;
 use crate::transport::connection_handler::Handshake;
@@ -31,7 +32,6 @@ use crate::transport::polling::last_poll::{LastPoll, LastPollStep};
 use crate::transport::polling::{Polling, PollingCommand, PollingEvent, PostAnswer};
 use crate::transport::websocket::frames::Frame;
 use crate::transport::websocket::{CLOSE_TIMEOUT, WebSocket, encoded};
-use crate::util::metrics;
 
 /// A client closes its connection by a POST. Clients always keep a poll open, but that poll may
 /// arrive after the POST. This is how long the POST waits for it. The official server has one

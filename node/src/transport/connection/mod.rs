@@ -39,11 +39,11 @@ use super::polling::{
 use super::websocket::frames::{Frame, FrameError};
 use super::websocket::{Closing, ReceivedBytes, WebSocket, encoded, is_dropped};
 use crate::adapter::{Encoded, Outbox};
+use crate::metrics;
 use crate::protocol::engineio::{
     CloseCause, Connection, EngineConfig, Output, Packet, TransportKind,
 };
 use crate::util::fairness::yield_to_ready;
-use crate::util::metrics;
 use connection_registry::RegistryGuard;
 use end_rules::ConnectionStage;
 use timers::{PostConnectDelay, Timer};

@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 
+use crate::metrics::events::Visitor;
 use crate::protocol::engineio::RequestError;
-use crate::util::metrics::events::Visitor;
 
 use crate::transport::application::ApplicationServer;
 use crate::transport::connection::connection_registry::Connections;

@@ -11,6 +11,7 @@ use tracing::debug;
 
 use super::compression::{ContentEncoding, compress_response};
 use super::cookie::header_text;
+use crate::metrics;
 use crate::protocol::engineio::{CompressionConfig, RequestError, Sid, query_parameter};
 use crate::transport::Transport;
 use crate::transport::connection::connection_registry::Connections;
@@ -18,7 +19,6 @@ use crate::transport::embedding::engine_hooks::{
     ConnectionError, EngineHooks, ErrorContext, Forbidden, head,
 };
 use crate::transport::polling::Uncompressed;
-use crate::util::metrics;
 
 /// The parts of a request that are needed to complete its response.
 pub(crate) struct RequestInfo {

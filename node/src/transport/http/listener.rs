@@ -23,11 +23,12 @@ use super::body::RequestBody;
 use super::proxy_protocol::{ProxiedClient, read_header, warn_of_unexpected_header};
 use super::stream::{HttpStream, Stream, StreamSource};
 use super::stream_pacer::first_bytes;
+use crate::metrics;
+use crate::net::{Acceptor, ClientTls, begins_with_tls};
 use crate::transport::Transport;
 use crate::transport::embedding::layer::Secure;
 use crate::transport::relay::RelayedByNode;
-use crate::util::net::{Acceptor, ClientTls, begins_with_tls};
-use crate::util::{limits, metrics, system};
+use crate::util::{limits, system};
 
 /// How long an HTTP connection may be idle by default. This is longer than common load balancers
 /// keep idle connections (60 s). Otherwise the node could close a connection while the balancer

@@ -21,6 +21,8 @@ use super::cookie::{header_text, set_cookie};
 use super::routes::parse;
 use super::worker_proxy;
 use crate::adapter::{Encoded, Outbox};
+use crate::metrics;
+use crate::metrics::events::Visitor;
 use crate::protocol::engineio;
 use crate::protocol::engineio::{
     Encoding, EngineConfig, RequestError, Sid, TransportKind, TrustProxy, open_packet,
@@ -38,8 +40,7 @@ use crate::transport::websocket::{WebSocket, is_upgrade};
 use crate::transport::{Transport, connection, polling};
 use crate::util::limits::ExceededRate;
 use crate::util::lock::Lock as _;
-use crate::util::metrics::events::Visitor;
-use crate::util::{metrics, random};
+use crate::util::random;
 
 /// The delay between the response to a WebSocket handshake and the open packet. Some clients, such
 /// as those of the official test suites, begin to listen only after the handshake. They lose a

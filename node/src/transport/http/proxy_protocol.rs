@@ -17,8 +17,8 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::metrics;
 use crate::util::lock::Lock as _;
-use crate::util::metrics;
 
 /// How the headers of versions 1 and 2 begin.
 const SIGNATURES: [&[u8]; 2] = [b"PROXY ", b"\r\n\r\n\0\r\nQUIT\n"];

@@ -15,7 +15,7 @@ use tokio::time::Sleep;
 use tokio_rustls::server::TlsStream;
 
 use super::proxy_protocol::warn_of_unexpected_header;
-use crate::util::net::{BoxedIo, ByteStream};
+use crate::net::{BoxedIo, ByteStream};
 use crate::util::system;
 
 /// Who has opened a stream to this node.

@@ -19,9 +19,9 @@ use tokio::time::Instant;
 
 use super::websocket::WebSocket;
 use crate::adapter::Encoded;
+use crate::metrics;
 use crate::protocol::engineio::v3::Form;
 use crate::protocol::engineio::{CloseCause, Encoding, payload};
-use crate::util::metrics;
 
 pub(crate) use poll_and_post::{
     announce, empty, open_body, packets_response, serve_poll, serve_post,

@@ -6,10 +6,10 @@ use http_body_util::{BodyExt, Full};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{PacketsBody, PollAnswer, PollingCommand, Post, PostAnswer, ProbeSender, Uncompressed};
+use crate::metrics;
 use crate::protocol::engineio::v3::{Form, Piece};
 use crate::protocol::engineio::{CloseCause, Encoding, EngineConfig, RequestError, Revision, v3};
 use crate::transport::http::body::RequestBody;
-use crate::util::metrics;
 
 /// A body that holds only the open packet.
 pub(crate) fn open_body(open: String, encoding: Encoding) -> Vec<u8> {

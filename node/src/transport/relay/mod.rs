@@ -42,10 +42,10 @@ use super::polling::PollingCommand;
 use super::shutdown::{STEP, end_relayed};
 use super::{Transport, websocket};
 use crate::adapter::peers::{Accepted, OpenError, StopNotifier, Tunnel, Tunnels};
+use crate::metrics;
+use crate::metrics::Counter;
 use crate::protocol::engineio;
 use crate::protocol::engineio::{EngineConfig, Sid, TransportKind};
-use crate::util::metrics;
-use crate::util::metrics::Counter;
 use splice::Splice;
 
 /// The result of the attempt to relay a request.

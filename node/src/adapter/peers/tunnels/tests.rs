@@ -11,7 +11,7 @@ use tonic::service::Routes;
 
 use super::super::PeersConfig;
 use super::*;
-use crate::util::net::{self, Dialer};
+use crate::net::{self, Dialer};
 
 const CLUSTER: u64 = 0xc1;
 const OWNER: NodeId = 2;

@@ -24,10 +24,10 @@ use super::controller::{Controller, Description};
 use super::handler_error::Error;
 use super::sequence::{Invocation, Reply};
 use super::server_state::ServerState;
+use crate::metrics;
 use crate::protocol::socketio::{Payload, to_payload};
 use crate::server::{Companion, Context, Occasion, SharedAck, Socket};
 use crate::util::lock::Lock as _;
-use crate::util::metrics;
 use event_matcher::{EventMatcher, Matches};
 use waiting::{Next, WaitingEvents};
 

@@ -23,11 +23,11 @@ use crate::gateway::protocol::{
     Selection, SocketAction, SocketNumber, WorkerCommand, WorkerFrame, name_for_worker,
 };
 use crate::gateway::room_limits::{exceeded_limit, log_disconnect};
+use crate::metrics::DROPS_VOLATILE;
 use crate::server::{Agreed, ErrorKind, IntoRooms as _, Operator, without_duplicates};
 use crate::state::{
     CallKey, GUESTS_PREFIX, Namespace, SessionEdit, SessionFilter, SocketId, Target,
 };
-use crate::util::metrics::DROPS_VOLATILE;
 
 /// The time between two warnings about the type of a session filter.
 const HINT_INTERVAL: Duration = Duration::from_secs(60);

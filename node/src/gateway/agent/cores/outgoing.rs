@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::isolation::{Isolation, WaitingFrames};
 use crate::gateway::protocol::{Frames, RouterSlot, TICK};
-use crate::util::metrics::waits::QueueAge;
+use crate::metrics::waits::QueueAge;
 
 /// While this many bytes wait to be written to a worker, its agent takes no frames from its own
 /// router or from the tasks in `requests/mod.rs`, and drops warnings. `gateway.max_pending_bytes` limits

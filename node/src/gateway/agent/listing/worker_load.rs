@@ -10,9 +10,9 @@ use crate::gateway::agent::cores::overload::WorkerLoad;
 use crate::gateway::agent::incoming::Incoming;
 use crate::gateway::agent::link::Link;
 use crate::gateway::protocol::{Backlog, DropCause};
+use crate::metrics::worker_metrics::EMITS_DROPPED;
+use crate::metrics::{DROPS_EVENT_UNHANDLED, DROPS_EVENT_WORKER};
 use crate::util::limits::shorten;
-use crate::util::metrics::worker_metrics::EMITS_DROPPED;
-use crate::util::metrics::{DROPS_EVENT_UNHANDLED, DROPS_EVENT_WORKER};
 
 #[derive(Default)]
 pub(crate) struct LoadReporter(WorkerLoad);

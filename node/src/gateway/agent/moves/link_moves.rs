@@ -33,7 +33,7 @@ use crate::gateway::agent::stream::worker_stream::{StreamEnd, WorkerStream};
 use crate::gateway::planted::GatewayBug;
 use crate::gateway::protocol::{ArrivalToken, Json, TICK};
 use crate::gateway::router::{Item, WorkerId};
-use crate::util::metrics::worker_metrics::LINK_MOVES;
+use crate::metrics::worker_metrics::LINK_MOVES;
 use crate::util::ticks::every;
 
 /// How long the routers may take to resume the worker. The new node must list it first.

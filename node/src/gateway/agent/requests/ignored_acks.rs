@@ -11,8 +11,8 @@ use crate::gateway::MAX_AWAITED_ACKS;
 use crate::gateway::agent::cores::open_requests::{BATCH, Candidate, most_ignored};
 use crate::gateway::agent::link::Link;
 use crate::gateway::agent::warnings::{Refused, code};
+use crate::metrics::ACKS_GIVEN_UP_WORKER;
 use crate::util::limits::{WarningLimit, shorten};
-use crate::util::metrics::ACKS_GIVEN_UP_WORKER;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
 

@@ -8,8 +8,8 @@ use crate::gateway::agent::link::Link;
 use crate::gateway::protocol::{
     Frames, SocketAction, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply,
 };
+use crate::metrics::worker_metrics::SOCKETS_UNSERVED;
 use crate::util::limits::WarningLimit;
-use crate::util::metrics::worker_metrics::SOCKETS_UNSERVED;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
 

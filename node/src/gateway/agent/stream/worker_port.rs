@@ -26,11 +26,11 @@ use crate::gateway::Gateway;
 use crate::gateway::agent::agent_task;
 use crate::gateway::agent::moves::death_checks;
 use crate::gateway::protocol::{Hello, VERSION};
+use crate::metrics::worker_metrics::LINKS_REFUSED;
+use crate::net::{Admission, BoxedIo, GuardedAcceptor, bearer, relay_header};
 use crate::transport::Accept as _;
 use crate::util::limits::{Rate, RateUsage};
 use crate::util::lock::Lock as _;
-use crate::util::metrics::worker_metrics::LINKS_REFUSED;
-use crate::util::net::{Admission, BoxedIo, GuardedAcceptor, bearer, relay_header};
 
 const PATH: &str = "/v1/workers";
 

@@ -17,7 +17,7 @@ use tokio_util::either::Either;
 
 use super::metered_stream::MeteredStream;
 use crate::gateway::protocol::{Frames, attachment_count};
-use crate::util::net::BoxedIo;
+use crate::net::BoxedIo;
 
 pub(crate) type WorkerSocket = WebSocketStream<MeteredStream<Either<TcpStream, BoxedIo>>>;
 

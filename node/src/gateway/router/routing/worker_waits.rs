@@ -4,7 +4,7 @@ use std::mem::{replace, take};
 use std::time::Duration;
 
 use crate::gateway::worker_report::WaitReport;
-use crate::util::metrics::waits::{LateAnswers, QueueAge};
+use crate::metrics::waits::{LateAnswers, QueueAge};
 
 const LATE_DONE_SECONDS: u32 = 3;
 

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::metrics;
 use crate::protocol::socketio::{Packet, ProtocolError};
-use crate::util::metrics;
 
 /// The packet that waits for its attachments, if there is one. It is boxed because every
 /// connection has this field, and it is rarely used.

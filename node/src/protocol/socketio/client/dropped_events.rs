@@ -1,8 +1,8 @@
 //! Counts the events among the messages of a client whose connection has ended.
 
+use crate::metrics;
 use crate::protocol::engineio::Message;
 use crate::protocol::socketio::{Decoder, Packet};
-use crate::util::metrics;
 
 /// It keeps no packet, and may begin in the middle of one.
 pub(crate) enum DroppedEvents {

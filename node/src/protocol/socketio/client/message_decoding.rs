@@ -5,10 +5,10 @@ use bytestring::ByteString;
 
 use super::dropped_events::DroppedEvents;
 use super::{Client, v4};
+use crate::metrics;
 use crate::protocol::engineio::{Message, Revision};
 use crate::protocol::socketio::payload::event_name;
 use crate::protocol::socketio::{Packet, ProtocolError, codec};
-use crate::util::metrics;
 
 /// A complete packet from the client, for [`Client::handle_packet`].
 #[derive(Debug)]

@@ -20,8 +20,8 @@ use tokio::time::Instant;
 
 use super::json::surrogates::into_well_formed;
 use super::{Body, Decoder, Packet, Payload, ProtocolError, codec};
+use crate::metrics;
 use crate::protocol::engineio::{Message, Revision};
-use crate::util::metrics;
 use attachments::Attachments;
 use client_limits::Limits;
 use message_decoding::Received;

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use crate::net::Dialer;
 use crate::raft::base::cluster_clock::Clock;
 use crate::raft::config::{ClusterConfig, InvalidRaftSetting, RaftConfig};
 use crate::raft::membership::SessionLimit;
@@ -10,7 +11,6 @@ use crate::raft::parcels::ParcelSettings;
 use crate::raft::storage::MemoryDisk;
 use crate::state::SessionKeys;
 use crate::util::errors::FULL_DISK_REMEDY;
-use crate::util::net::Dialer;
 
 /// The threads on which consensus runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -38,7 +38,7 @@ impl Role {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::util::metrics::RAFT_ROLES;
+    use crate::metrics::RAFT_ROLES;
 
     #[test]
     fn metric_has_a_label_for_every_role() {

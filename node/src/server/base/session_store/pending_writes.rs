@@ -17,12 +17,12 @@ use super::pending_session::{
 use super::sessions::SessionRef;
 use super::total_limit::TotalLimit;
 use crate::adapter::Cluster;
+use crate::metrics::CLIENT_LIMITS;
 use crate::raft::Receipt;
 use crate::server::base::error::Error;
 use crate::state::{SessionId, State};
 use crate::util::errors::ErrorKind;
 use crate::util::lock::Lock as _;
-use crate::util::metrics::CLIENT_LIMITS;
 use crate::util::random;
 
 /// The sessions for which this node has pending writes.

@@ -9,10 +9,10 @@
 use tracing::warn;
 
 use crate::adapter::Cluster;
+use crate::metrics::CLIENT_LIMITS;
 use crate::state::{SessionId, State};
 use crate::util::errors::ErrorKind;
 use crate::util::limits::WarningLimit;
-use crate::util::metrics::CLIENT_LIMITS;
 
 /// A session with a longer JSON text is large.
 const SMALL_BYTES: usize = 4 << 10;

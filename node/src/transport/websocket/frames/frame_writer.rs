@@ -10,8 +10,8 @@ use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::Control;
 
 use crate::adapter::{Deflate, Encoded, OutboxSize};
+use crate::metrics;
 use crate::protocol::engineio::Encoding;
-use crate::util::metrics;
 
 use super::Scratch;
 

@@ -33,11 +33,11 @@ use super::Router;
 #[cfg(feature = "planted-bugs")]
 use crate::gateway::planted::GatewayBug;
 use crate::gateway::protocol::{AgentCommand, AgentUpdate, ConnectionNumber, SocketNumber};
+use crate::metrics::DROPS_EVENT_WORKER;
+use crate::metrics::worker_metrics::{MOVES_LOST, MOVES_RELEASED};
 use crate::protocol::engineio::ServerCause;
 use crate::protocol::socketio::Payload;
 use crate::server::Reason;
-use crate::util::metrics::DROPS_EVENT_WORKER;
-use crate::util::metrics::worker_metrics::{MOVES_LOST, MOVES_RELEASED};
 
 /// Isolation cannot find a handler that crashes its worker after an `await`. So an event for
 /// `gateway.redeliver`, or a socket without a verdict, is dropped after this many lost workers.

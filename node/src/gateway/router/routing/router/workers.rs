@@ -17,11 +17,11 @@ use crate::gateway::protocol::{
     Abilities, AgentCommand, AgentUpdate, ConnectionNumber, LONGEST_CLOSE_DELAY, RouterSlot,
     SocketNumber, UNWANTED_ACK, Verdict, WorkerCommand, WorkerReply, without_slot,
 };
+use crate::metrics::waits::LONG_WAIT;
+use crate::metrics::worker_metrics::{ACKS_WITHHELD, DELAY};
 use crate::protocol::engineio::ServerCause;
 use crate::protocol::socketio::Payload;
 use crate::server::ConnectError;
-use crate::util::metrics::waits::LONG_WAIT;
-use crate::util::metrics::worker_metrics::{ACKS_WITHHELD, DELAY};
 
 impl Router {
     pub(crate) fn add_worker(

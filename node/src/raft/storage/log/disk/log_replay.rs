@@ -7,10 +7,10 @@ use bytes::Bytes;
 use tracing::warn;
 
 use super::open_log::{OpenLog, next_index};
+use crate::metrics;
 use crate::raft::storage::log::files::{MAGIC, later_format, path_of};
 use crate::raft::storage::log::record;
 use crate::raft::storage::log::record::{ReadResult, Record, damaged, of_later_version};
-use crate::util::metrics;
 
 /// What a log does if it finds a bad record while it opens.
 #[derive(Clone, Copy, Debug)]

@@ -20,8 +20,8 @@ use super::peer_failures::PeerFailures;
 use super::pem_file::PemFile;
 use super::reloaded::Reloaded;
 use super::{ClusterSecret, ClusterTls, FileError};
-use crate::util::metrics::NODE_CONNECTIONS_REFUSED;
-use crate::util::net::{BoxedIo, dns};
+use crate::metrics::NODE_CONNECTIONS_REFUSED;
+use crate::net::{BoxedIo, dns};
 
 /// How a node encrypts its streams to other nodes. Clones share the state.
 #[derive(Clone)]
@@ -69,7 +69,7 @@ impl NodeTls {
     }
 
     /// Connects to a node.
-    pub(in crate::util::net) async fn connect(&self, address: &str) -> io::Result<BoxedIo> {
+    pub(in crate::net) async fn connect(&self, address: &str) -> io::Result<BoxedIo> {
         let dialled = &self.0.dialled;
         let stream = dns::connect(address).await?;
         let error = match self.handshake(stream).await {
@@ -110,7 +110,7 @@ impl NodeTls {
     }
 
     /// Waits for the handshake of a node that has connected.
-    pub(in crate::util::net) async fn accept(
+    pub(in crate::net) async fn accept(
         &self,
         stream: TcpStream,
         peer: IpAddr,
@@ -129,7 +129,7 @@ impl NodeTls {
     }
 
     /// Whether a node that has connected without encryption may stay. Logs it if not.
-    pub(in crate::util::net) fn admits_plain(&self, peer: IpAddr) -> bool {
+    pub(in crate::net) fn admits_plain(&self, peer: IpAddr) -> bool {
         if !self.0.allow_plain {
             self.refuse(peer, NOT_ENCRYPTED);
         }

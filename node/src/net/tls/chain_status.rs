@@ -12,7 +12,7 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use super::FileError;
 use super::pem_file::PemFile;
 use super::x509::{Certificate, Usage};
-use crate::util::metrics::set_certificate_expiry;
+use crate::metrics::set_certificate_expiry;
 
 /// How long before its end a certificate causes a warning.
 const NOTICE: Duration = Duration::from_secs(14 * 24 * 60 * 60);

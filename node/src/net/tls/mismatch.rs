@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use super::node_tls::{NOT_ENCRYPTED, reason, tls_error};
 use super::{HANDSHAKE_RECORD, NodeTls};
-use crate::util::net::dns;
+use crate::net::dns;
 
 /// A record of TLS with an empty ClientHello. A server answers with an alert (RFC 8446, section
 /// 6).
@@ -23,10 +23,7 @@ const SETTINGS_FRAME: u8 = 4;
 const ENCRYPTED: &str = "the other node encrypts: set cluster.secret or cluster.tls here as there";
 
 /// What an operator can do, if the node at `address` does not fit the settings `own`.
-pub(in crate::util::net) async fn find_mismatch(
-    own: Option<NodeTls>,
-    address: String,
-) -> Option<String> {
+pub(in crate::net) async fn find_mismatch(own: Option<NodeTls>, address: String) -> Option<String> {
     let stream = dns::connect(&address).await.ok()?;
     let Some(tls) = own else {
         let [record, ..] = exchange(stream, EMPTY_HELLO).await.ok()?;

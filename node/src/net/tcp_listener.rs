@@ -147,7 +147,7 @@ pub(crate) fn listen_advice(error: &io::Error) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::util::net::dns;
+    use crate::net::dns;
 
     /// Nobody accepts connections in this test. The system drops attempts to connect when the
     /// queue is full.

@@ -47,7 +47,7 @@ impl<T> Metric<T> {
 /// Makes a [`Metric`] from a declaration and its rows.
 macro_rules! metric {
     ($(#[doc = $help:literal])+ $name:literal $(by $label:ident)? => $rows:expr) => {
-        $crate::util::metrics::declare::Metric {
+        $crate::metrics::declare::Metric {
             name: $name,
             help: concat!($($help),+).trim(),
             label: concat!("" $(, stringify!($label))?),
@@ -70,8 +70,8 @@ macro_rules! declare_counters {
     ($($(#[doc = $help:literal])+ $name:literal $(by $label:ident)? { $($body:tt)+ })+) => {
         $(declare_counters!(@items $($body)+);)+
 
-        pub(super) fn read_counters() -> Vec<$crate::util::metrics::declare::Metric<u64>> {
-            vec![$($crate::util::metrics::declare::metric!(
+        pub(super) fn read_counters() -> Vec<$crate::metrics::declare::Metric<u64>> {
+            vec![$($crate::metrics::declare::metric!(
                 $(#[doc = $help])+ $name $(by $label)? => declare_counters!(@rows $($body)+)
             )),+]
         }
@@ -164,10 +164,10 @@ macro_rules! declare_gauges {
         }
 
         impl $type {
-            $vis fn read(&self) -> Vec<(&'static str, $crate::util::metrics::declare::Metric<f64>)> {
-                vec![$((stringify!($field), $crate::util::metrics::declare::metric!(
+            $vis fn read(&self) -> Vec<(&'static str, $crate::metrics::declare::Metric<f64>)> {
+                vec![$((stringify!($field), $crate::metrics::declare::metric!(
                     $(#[doc = $help])+ $name $(by $label)?
-                        => $crate::util::metrics::declare::GaugeValue::rows(&self.$field)
+                        => $crate::metrics::declare::GaugeValue::rows(&self.$field)
                 ))),+]
             }
         }

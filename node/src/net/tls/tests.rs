@@ -4,8 +4,8 @@ use futures_util::StreamExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
-use crate::util::metrics::NODE_CONNECTIONS_REFUSED;
-use crate::util::net::{Dialer, bind_cluster_port, incoming_with_tls};
+use crate::metrics::NODE_CONNECTIONS_REFUSED;
+use crate::net::{Dialer, bind_cluster_port, incoming_with_tls};
 
 const OLD: &str = "an old secret of thirty-two or more characters";
 const NEW: &str = "a new secret of thirty-two or more characters";
@@ -103,7 +103,7 @@ async fn each_mismatch_of_encryption_is_named_with_its_fix() {
     ] {
         let (address, listener) = bind_cluster_port("127.0.0.1:0").await.unwrap();
         let incoming = incoming_with_tls(listener, to.clone());
-        let serving = crate::util::net::serve(incoming, Default::default(), std::future::pending());
+        let serving = crate::net::serve(incoming, Default::default(), std::future::pending());
         let (dialer, address) = (Dialer::with_tls(from.clone()), address.to_string());
         let found = tokio::select! {
             found = dialer.encryption_mismatch(&address) => found,

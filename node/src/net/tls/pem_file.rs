@@ -22,13 +22,13 @@ pub(crate) struct FileError {
 
 /// A file in PEM.
 #[derive(Clone)]
-pub(in crate::util::net) struct PemFile {
+pub(in crate::net) struct PemFile {
     pub(super) setting: &'static str,
     path: PathBuf,
 }
 
 impl PemFile {
-    pub(in crate::util::net) fn new(setting: &'static str, path: &Path) -> Self {
+    pub(in crate::net) fn new(setting: &'static str, path: &Path) -> Self {
         Self { setting, path: path.to_owned() }
     }
 
@@ -37,9 +37,7 @@ impl PemFile {
     }
 
     /// Returns all certificates in the file, at least one.
-    pub(in crate::util::net) fn certificates(
-        &self,
-    ) -> Result<Vec<CertificateDer<'static>>, FileError> {
+    pub(in crate::net) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, FileError> {
         let text = text_of(&self.read()?);
         let sections = sections(&text);
         let wanted = sections.iter().filter(|section| CERTIFICATES.contains(&section.label));

@@ -21,7 +21,7 @@ use tracing::debug;
 
 use super::tls::{NodeTls, begins_with_tls};
 use super::{Acceptor, BoxedIo};
-use crate::util::metrics::NODE_CONNECTIONS_REFUSED;
+use crate::metrics::NODE_CONNECTIONS_REFUSED;
 
 /// The first bytes of the preface with which a client begins every HTTP/2 connection (RFC 9113,
 /// section 3.4). A SETTINGS frame follows.
