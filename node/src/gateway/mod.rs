@@ -26,19 +26,19 @@
 //!
 //! | To follow | In `router/` | In `agent/` |
 //! | --- | --- | --- |
-//! | an event and its ack | `routing/router/` | `worker_commands.rs`, `routers/replies.rs` |
-//! | which worker gets a client | `routing/worker_pool.rs`, `routing/choice.rs`, `routing/kept_requests.rs`, `placing.rs` | |
-//! | the options of a new worker | | `stream/option_check.rs`, and `../trial_options.rs` |
+//! | an event and its ack | `core/` | `worker_commands.rs`, `routers/replies.rs` |
+//! | which worker gets a client | `core/worker_pool.rs`, `core/choice.rs`, `core/kept_requests.rs`, `placing.rs` | |
+//! | the options of a new worker | | `link/option_check.rs`, and `../trial_options.rs` |
 //! | a handshake or a preflight | `handshake_check.rs`, `checking_worker.rs` | |
-//! | a worker that stops or dies | `routing/router/lost_workers.rs` | `agent_task.rs` |
+//! | a worker that stops or dies | `core/lost_workers.rs` | `task.rs` |
 //! | a node that dies | `remote_workers.rs` | `routers/channels.rs`, `moves/death_checks.rs` |
 //! | a worker that moves to another node | | `moves/move_requests.rs`, `moves/link_moves.rs` |
-//! | `disconnect` before `connection` | `server_hooks.rs` starts the wait, `routing/end_order.rs` decides, `awaited_ends.rs` asks | `routers/end_queries.rs`, `routers/agent_claims.rs` |
-//! | the order of a worker's emits | | `incoming.rs`, `cores/action_order.rs` |
-//! | calls that outlive their link | | `actions/numbered_calls.rs`, `actions/repeated_calls.rs` |
+//! | `disconnect` before `connection` | `hooks.rs` starts the wait, `core/end_order.rs` decides, `awaited_ends.rs` asks | `routers/end_queries.rs`, `routers/agent_claims.rs` |
+//! | the order of a worker's emits | | `calls/incoming.rs`, `cores/action_order.rs` |
+//! | calls that outlive their link | | `calls/numbered_calls.rs`, `calls/repeated_calls.rs` |
 //! | a standby with old data | | `listing/takeover.rs` |
-//! | a removal without a quorum | | `worker_commands.rs`, `actions/waiting_removals.rs` |
-//! | the copy of `socket.data` that outlives a node | | `actions/data_with_rooms.rs` |
+//! | a removal without a quorum | | `worker_commands.rs`, `calls/waiting_removals.rs` |
+//! | the copy of `socket.data` that outlives a node | | `calls/data_with_rooms.rs` |
 //! | why an event was dropped | `dropped_events.rs` | |
 //!
 //! Outside the gateway, `server/connection/connect.rs` and `adapter/recovery/recover_socket.rs` write

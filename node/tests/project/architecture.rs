@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use regex::Regex;
 
-const CORES: [&str; 4] = ["protocol", "state", "gateway/router/routing", "gateway/agent/cores"];
+const CORES: [&str; 4] = ["protocol", "state", "gateway/router/core", "gateway/agent/cores"];
 
 /// The folders in the map's table of layers, from top to bottom.
 fn layers() -> Vec<&'static str> {

@@ -1,29 +1,26 @@
 //! The agent of one worker. It passes frames between the worker and the routers, and carries out
-//! the actions of the worker. One task owns it: start at `agent_task.rs`.
+//! the actions of the worker. One task owns it: start at `task.rs`.
 //!
 //! This file takes the routers' batches, and `worker_commands.rs` the worker's frames. The agent's
 //! parts share a `Link`, and keep their decisions in `cores/`, without I/O.
 //!
 //! | Folder | Job |
 //! | --- | --- |
-//! | `stream/` | accepts the worker, and reads and writes its WebSocket |
+//! | `link/` | accepts the worker, and reads and writes its WebSocket |
 //! | `listing/` | lists it in the replicated state, and tracks its load |
-//! | `actions/` | carries out its emits, joins, leaves and disconnects |
+//! | `calls/` | carries out its emits, joins, leaves and disconnects |
 //! | `requests/` | responds to its emits with acks, and to its reads |
 //! | `routers/` | exchanges frames and replies with the routers of its clients |
 //! | `moves/` | moves it to another node, or ends its link |
 
-mod actions;
-mod agent_task;
+mod calls;
 mod cores;
-mod incoming;
 mod link;
 mod listing;
 mod moves;
-mod pending_changes;
 mod requests;
 mod routers;
-mod stream;
+mod task;
 mod warnings;
 mod worker_commands;
 
@@ -41,12 +38,13 @@ use super::protocol::{
 use super::{Gateway, WorkerReport};
 use crate::state::NodeId;
 use crate::util::lock::Lock as _;
-use actions::data_with_rooms::DataWithRooms;
-use actions::worker_actions::Actions;
+use calls::data_with_rooms::DataWithRooms;
+use calls::incoming::Incoming;
+use calls::worker_actions::Actions;
 use cores::link_phase::LinkStep;
 use cores::open_requests::TaskResponse;
-use incoming::Incoming;
 use link::Link;
+use link::worker_stream::StreamEnd;
 use listing::WorkerListing;
 use listing::worker_load::LoadReporter;
 use moves::move_requests::MoveRequests;
@@ -55,7 +53,6 @@ use requests::Requests;
 use requests::server_events::ServerEvents;
 use routers::agent_claims::settle_claims;
 use routers::channels::{Channels, notify};
-use stream::worker_stream::StreamEnd;
 
 /// A worker that returns has not crashed, so its unhandled frames count fewer losses. Otherwise two
 /// broken links would make its whole backlog pass one event at a time.

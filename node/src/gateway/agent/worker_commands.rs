@@ -1,14 +1,14 @@
 //! Passes each frame of a worker to the part that carries it out, and finishes the pending steps.
 
 use super::WorkerAgent;
-use super::actions::packet_check::admit_packet;
-use super::actions::room_changes::{confirm_earlier_changes, finish_barrier, finish_rooms};
+use super::calls::packet_check::admit_packet;
+use super::calls::pending_changes::{PendingStep, StepOutcome};
+use super::calls::room_changes::{confirm_earlier_changes, finish_barrier, finish_rooms};
 use super::cores::action_order::Mark;
 use super::cores::link_phase::LinkStep;
-use super::pending_changes::{PendingStep, StepOutcome};
+use super::link::worker_stream::StreamEnd;
 use super::routers::agent_claims::{disconnect_at_router, settle_claims};
 use super::routers::channels::send_now;
-use super::stream::worker_stream::StreamEnd;
 use super::warnings::{Refused, code};
 #[cfg(feature = "planted-bugs")]
 use crate::gateway::planted::GatewayBug;

@@ -110,7 +110,7 @@ pub(crate) struct FrameBatch {
     pub(crate) frames: Frames,
     pub(crate) updates: Vec<AgentUpdate>,
     /// Above 0, the batch has one frame, and so many workers were lost before they had handled it.
-    /// See `router/lost_workers.rs`.
+    /// See `router/core/lost_workers.rs`.
     pub(crate) losses: u32,
 }
 

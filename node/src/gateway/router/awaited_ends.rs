@@ -1,4 +1,4 @@
-//! Lets sockets wait for the `disconnect` handlers of earlier ones, as `routing/end_order.rs` decides.
+//! Lets sockets wait for the `disconnect` handlers of earlier ones, as `core/end_order.rs` decides.
 //!
 //! Queries are repeated until the reply names their sockets or their node. So they may get lost,
 //! and the side that replies keeps no state.

@@ -11,7 +11,7 @@ use bytestring::ByteString;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::routing::{MAX_LOST_WORKERS, WorkerId, WorkerQuestion};
+use super::core::{MAX_LOST_WORKERS, WorkerId, WorkerQuestion};
 use crate::gateway::placement::SINGLE_KEY;
 use crate::gateway::protocol::Abilities;
 use crate::gateway::{Gateway, Placement};

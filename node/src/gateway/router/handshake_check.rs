@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::checking_worker::{AskedWorker, Wanted};
-use super::routing::{KeptRequest, WorkerQuestion};
+use super::core::{KeptRequest, WorkerQuestion};
 use crate::gateway::Gateway;
 use crate::gateway::protocol::{Abilities, parse_http_verdict};
 use crate::metrics::worker_metrics::CLIENTS_TURNED_AWAY;

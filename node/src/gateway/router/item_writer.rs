@@ -4,7 +4,7 @@ use std::mem::replace;
 
 use serde_json::json;
 
-use super::routing::{Facts as _, Item, KeptRequest, Router, Stage, WorkerId, WorkerQuestion};
+use super::core::{Facts as _, Item, KeptRequest, Router, Stage, WorkerId, WorkerQuestion};
 use super::socket_handle::{SocketHandles, outbox_size};
 use crate::gateway::protocol::{
     AgentUpdate, ConnectionNumber, FrameBatch, Frames, Json, RouterSlot, SocketNumber,

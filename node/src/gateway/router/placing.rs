@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 
-use super::routing::{BucketUses, KeyStep, UseReport};
+use super::core::{BucketUses, KeyStep, UseReport};
 use crate::gateway::placement::SINGLE_KEY;
 use crate::gateway::{Gateway, Placement};
 use crate::state::{Change, bucket_of};

@@ -6,11 +6,11 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::{Notify, oneshot, watch};
 
-use super::ended_addresses::EndedAddresses;
-use super::item_writer::ItemWriter;
-use super::routing::{
+use super::core::{
     Action, Facts, KeptRequest, Router, SocketDetails, SocketStart, SocketStep, WorkerId,
 };
+use super::ended_addresses::EndedAddresses;
+use super::item_writer::ItemWriter;
 use super::socket_handle::{SocketHandle, SocketHandles, VerdictSender};
 use super::waiting_questions::WaitingQuestions;
 use crate::adapter::{AckDiversion, Cluster};

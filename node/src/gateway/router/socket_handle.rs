@@ -8,10 +8,10 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::debug;
 
+use super::core::{Facts, SocketStep, SocketTable};
 use super::dropped_events::{
     count_drop, discard, refuse_event, report_no_worker, report_unhandled,
 };
-use super::routing::{Facts, SocketStep, SocketTable};
 use crate::adapter::{OutboxSize, Phase};
 use crate::gateway::FastMap;
 use crate::gateway::protocol::{SocketAction, SocketNumber};

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::watch;
 
-use super::routing::WorkerId;
+use super::core::WorkerId;
 use crate::util::lock::Lock as _;
 
 #[derive(Default)]

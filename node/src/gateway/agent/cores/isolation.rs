@@ -1,6 +1,6 @@
 //! Gives a worker each possible poison message alone, so that a crash shows its cause.
 //!
-//! `router/lost_workers.rs` retries the frames of a lost worker. A *retried* frame waits until the
+//! `router/core/lost_workers.rs` retries the frames of a lost worker. A *retried* frame waits until the
 //! worker has handled all earlier frames, and later frames wait for it. The last `done` also shows
 //! that the worker was alive. So workers that are killed together never make a frame look like
 //! poison.

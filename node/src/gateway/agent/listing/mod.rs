@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use super::cores::key_lease::{KeyLease, Listing};
 use super::link::Link;
+use super::link::worker_stream::StreamEnd;
 use super::listing::takeover::Takeover;
-use super::stream::worker_stream::StreamEnd;
 use crate::gateway::placement::{Placement, SINGLE_KEY};
 use crate::gateway::protocol::Frames;
 use crate::raft::Receipt;

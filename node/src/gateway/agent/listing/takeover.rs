@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::gateway::agent::cores::link_phase::LinkStep;
 use crate::gateway::agent::link::Link;
-use crate::gateway::agent::stream::worker_stream::StreamEnd;
+use crate::gateway::agent::link::worker_stream::StreamEnd;
 use crate::gateway::agent::warnings::{Refused, code};
 use crate::gateway::{Gateway, Placement};
 use crate::state::LoadedData;

@@ -5,9 +5,9 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use crate::gateway::WorkerReport;
+use crate::gateway::agent::calls::incoming::Incoming;
 use crate::gateway::agent::cores::link_phase::LinkStep;
 use crate::gateway::agent::cores::overload::WorkerLoad;
-use crate::gateway::agent::incoming::Incoming;
 use crate::gateway::agent::link::Link;
 use crate::gateway::protocol::{Backlog, DropCause};
 use crate::metrics::worker_metrics::EMITS_DROPPED;

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::agent_state::AgentState;
 use crate::gateway::agent::cores::move_plan::ANSWER_TICKS;
-use crate::gateway::agent::stream::worker_stream::{StreamEnd, WorkerStream};
+use crate::gateway::agent::link::worker_stream::{StreamEnd, WorkerStream};
 use crate::gateway::protocol::{ArrivalToken, Frames, Hello, MoveTicket, TICK};
 use crate::gateway::{Arrival, Gateway};
 use crate::util::lock::Lock as _;

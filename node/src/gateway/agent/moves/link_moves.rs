@@ -19,16 +19,16 @@ use tracing::info;
 
 use super::agent_state::AgentState;
 use crate::gateway::agent::WorkerAgent;
-use crate::gateway::agent::agent_task::AgentInputs;
 use crate::gateway::agent::cores::link_phase::LinkStep;
 use crate::gateway::agent::cores::open_requests::OpenRequests;
 use crate::gateway::agent::cores::outgoing::Outgoing;
 use crate::gateway::agent::cores::router_channel::{MovedRouter, RouterChannel};
 use crate::gateway::agent::cores::routers::Routers;
+use crate::gateway::agent::link::worker_stream::{StreamEnd, WorkerStream};
 use crate::gateway::agent::requests::awaited_acks::AwaitedAcks;
 use crate::gateway::agent::routers::agent_claims::settle_claims;
 use crate::gateway::agent::routers::channels::flush;
-use crate::gateway::agent::stream::worker_stream::{StreamEnd, WorkerStream};
+use crate::gateway::agent::task::AgentInputs;
 #[cfg(feature = "planted-bugs")]
 use crate::gateway::planted::GatewayBug;
 use crate::gateway::protocol::{ArrivalToken, Json, TICK};

@@ -8,10 +8,10 @@ use tokio::time::Instant;
 use crate::gateway::agent::cores::link_phase::LinkStep;
 use crate::gateway::agent::cores::move_plan::{ANSWER_TICKS, MovePlan, StopStep, WorkerCounts};
 use crate::gateway::agent::link::Link;
+use crate::gateway::agent::link::worker_stream::WorkerStream;
 use crate::gateway::agent::requests::Requests;
 use crate::gateway::agent::requests::awaited_acks::AwaitedAcks;
 use crate::gateway::agent::routers::channels::Channels;
-use crate::gateway::agent::stream::worker_stream::WorkerStream;
 use crate::gateway::protocol::{ArrivalToken, LONGEST_CLOSE_DELAY, MoveTicket, TICK};
 
 #[derive(Default)]

@@ -14,7 +14,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::adapter::{AnswersFuture, MovedCollector};
 use crate::gateway::Gateway;
-use crate::gateway::agent::actions::used_namespace::UsedNamespace;
+use crate::gateway::agent::calls::used_namespace::UsedNamespace;
 use crate::gateway::agent::cores::outgoing::answered;
 use crate::gateway::protocol::{Frames, SocketNumber};
 use crate::protocol::socketio::Payload;

@@ -18,11 +18,11 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::actions::used_namespace::UsedNamespace;
+use super::calls::pending_changes::{AckRequest, ActionTarget, Confirmation};
+use super::calls::used_namespace::UsedNamespace;
 use super::cores::open_requests::{OpenRequests, TaskRequest, TaskResponse};
 use super::cores::outgoing::answered;
 use super::link::Link;
-use super::pending_changes::{AckRequest, ActionTarget, Confirmation};
 use super::requests::awaited_acks::{AwaitedAcks, MovedAcks};
 use super::requests::fetch::Fetch;
 use super::warnings::{Refused, code};

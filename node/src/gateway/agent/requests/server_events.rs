@@ -7,7 +7,7 @@ use futures_util::stream::FuturesOrdered;
 
 use super::Requests;
 use crate::adapter::{Adapter, EmitFlags};
-use crate::gateway::agent::actions::room_changes::LEASES;
+use crate::gateway::agent::calls::room_changes::LEASES;
 use crate::gateway::agent::cores::action_order::Mark;
 use crate::gateway::agent::link::Link;
 use crate::gateway::agent::routers::channels::Channels;

@@ -6,12 +6,12 @@ use tracing::warn;
 
 use crate::adapter::Cluster;
 use crate::gateway::Gateway;
+use crate::gateway::agent::calls::pending_changes::{Confirmation, PendingChanges, PendingStep};
 use crate::gateway::agent::cores::action_order::Mark;
 use crate::gateway::agent::cores::link_phase::LinkStep;
 use crate::gateway::agent::cores::router_channel::{Route, RouterChannel};
 use crate::gateway::agent::cores::routers::Routers;
 use crate::gateway::agent::link::Link;
-use crate::gateway::agent::pending_changes::{Confirmation, PendingChanges, PendingStep};
 use crate::gateway::agent::requests::Requests;
 use crate::gateway::protocol::{ChannelId, ChannelLoss, NoticeContent, RouterSlot};
 use crate::state::NodeId;

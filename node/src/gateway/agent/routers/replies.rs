@@ -7,10 +7,10 @@ use tokio::time::Instant;
 
 use super::channels::{Channels, flush};
 use crate::adapter::EmitFlags;
+use crate::gateway::agent::calls::pending_changes::PendingStep;
 use crate::gateway::agent::cores::action_order::Mark;
 use crate::gateway::agent::link::Link;
 use crate::gateway::agent::listing::worker_load::count_dropped;
-use crate::gateway::agent::pending_changes::PendingStep;
 use crate::gateway::agent::warnings::{Refused, code};
 use crate::gateway::protocol::{
     AgentCommand, Json, Notice, NoticeContent, SocketNumber, WorkerCommand, WorkerFrame,

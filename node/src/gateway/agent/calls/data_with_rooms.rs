@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use super::last_changes::changeable;
 use crate::gateway::FastMap;
+use crate::gateway::agent::calls::pending_changes::PendingStep;
 use crate::gateway::agent::link::Link;
-use crate::gateway::agent::pending_changes::PendingStep;
 use crate::gateway::protocol::{
     SocketAction, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply,
 };

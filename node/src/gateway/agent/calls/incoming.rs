@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 
 use bytestring::ByteString;
 
-use super::actions::used_namespace::UsedNamespace;
-use super::cores::action_order::Mark;
-use super::link::Link;
+use super::used_namespace::UsedNamespace;
 use crate::adapter::{Adapter, EmitFlags};
+use crate::gateway::agent::cores::action_order::Mark;
+use crate::gateway::agent::link::Link;
 use crate::gateway::protocol::{
     RouterSlot, SocketAction, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply, slot_of,
 };
@@ -20,17 +20,17 @@ const LONG_MESSAGE: usize = 4096;
 const CHANGES_AT_ONCE: usize = 512;
 
 #[derive(Default)]
-pub(super) struct Incoming {
+pub(crate) struct Incoming {
     /// The frames of the worker's last message that are not carried out yet.
-    pub(super) frames: VecDeque<WorkerFrame>,
+    pub(crate) frames: VecDeque<WorkerFrame>,
     /// Whether a sliced call from an earlier link of the worker still runs.
-    pub(super) follows_sliced_call: bool,
+    pub(crate) follows_sliced_call: bool,
 }
 
 impl Incoming {
     /// Whether a frame would overtake pending changes, because it does not go through the log.
     /// Also paces a long message.
-    pub(super) fn must_wait(
+    pub(crate) fn must_wait(
         &self,
         link: &Link,
         command: &WorkerCommand,
@@ -63,12 +63,12 @@ impl Incoming {
     }
 
     /// Whether all frames wait for a sliced call.
-    pub(super) fn is_held(&self, link: &Link) -> bool {
+    pub(crate) fn is_held(&self, link: &Link) -> bool {
         (link.pending.has_sliced_call() || self.follows_sliced_call) && can_overtake(link)
     }
 
     /// The link must be listed, so that the state of this node has all calls of the earlier ones.
-    pub(super) fn check_sliced_call(&mut self, link: &Link) {
+    pub(crate) fn check_sliced_call(&mut self, link: &Link) {
         let key = CallKey::of_process(link.process);
         self.follows_sliced_call =
             link.cluster.raft().read_state(|state| state.running_call_with(key).is_some());
@@ -90,11 +90,11 @@ fn waits_as_direct(UsedNamespace { adapter, .. }: &UsedNamespace, flags: EmitFla
 }
 
 /// Whether this is a volatile emit that never waits: see `cores/volatile_order.rs`.
-pub(super) fn may_log_volatile(adapter: &Adapter, flags: EmitFlags) -> bool {
+pub(crate) fn may_log_volatile(adapter: &Adapter, flags: EmitFlags) -> bool {
     flags.volatile && !adapter.is_direct(EmitFlags { volatile: false, ..flags })
 }
 
-pub(super) fn has_logged_packet_for(link: &Link, number: SocketNumber) -> bool {
+pub(crate) fn has_logged_packet_for(link: &Link, number: SocketNumber) -> bool {
     let Some(socket) = link.sockets.get(number) else { return false };
     let raft = link.cluster.raft();
     // The agent knows of pending joins, and the state of those that others have made.
@@ -103,7 +103,7 @@ pub(super) fn has_logged_packet_for(link: &Link, number: SocketNumber) -> bool {
             || raft.read_state(|state| is_recipient(link, state, socket.id)))
 }
 
-pub(super) fn has_logged_packet_in(link: &Link, namespace: &str, rooms: &[ByteString]) -> bool {
+pub(crate) fn has_logged_packet_in(link: &Link, namespace: &str, rooms: &[ByteString]) -> bool {
     if !link.pending.order.has_packets() {
         return false;
     }

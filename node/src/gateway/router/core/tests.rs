@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::super::{SocketDetails, SocketStart, WorkerQuestion};
 use super::*;
+use super::{SocketDetails, SocketStart, WorkerQuestion};
 use crate::gateway::protocol::{
     Abilities, AgentCommand, FIRST_SLOT, RecoveredSocket, UNWANTED_ACK, WorkerCommand, WorkerReply,
 };

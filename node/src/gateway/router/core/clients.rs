@@ -6,11 +6,11 @@ use std::mem::{replace, take};
 use bytestring::ByteString;
 use tokio::time::Instant;
 
-use super::super::socket_table::ConnectionKey;
-use super::super::{
+use super::router::Router;
+use super::socket_table::ConnectionKey;
+use super::{
     Action, ConnectPhase, Facts, Item, LastEvents, SocketDetails, SocketStart, SocketStep,
 };
-use super::Router;
 use crate::gateway::protocol::{ConnectionNumber, RecoveredSocket, SocketNumber, UNWANTED_ACK};
 use crate::protocol::socketio::Payload;
 use crate::server::Reason;

@@ -4,8 +4,8 @@ use bytestring::ByteString;
 use tracing::warn;
 
 use super::worker_actions::{Actions, set_session};
+use crate::gateway::agent::calls::pending_changes::ActionTarget;
 use crate::gateway::agent::link::Link;
-use crate::gateway::agent::pending_changes::ActionTarget;
 use crate::gateway::agent::routers::channels::Channels;
 use crate::gateway::agent::warnings::{Refused, code};
 use crate::gateway::protocol::{

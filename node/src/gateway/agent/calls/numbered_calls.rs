@@ -4,7 +4,7 @@
 //! one out in the log. The worker then repeats its later calls: see `repeated_calls.rs`.
 
 use crate::gateway::agent::link::Link;
-use crate::gateway::agent::stream::worker_stream::StreamEnd;
+use crate::gateway::agent::link::worker_stream::StreamEnd;
 use crate::gateway::placement::hash_of;
 #[cfg(feature = "planted-bugs")]
 use crate::gateway::planted::GatewayBug;

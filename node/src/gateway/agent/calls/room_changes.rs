@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::used_namespace::UsedNamespace;
+use crate::gateway::agent::calls::pending_changes::{ActionTarget, PendingStep, RoomChange};
 use crate::gateway::agent::cores::action_order::{Mark, StepNumber};
 use crate::gateway::agent::cores::known_rooms::KnownRooms;
 use crate::gateway::agent::cores::open_requests::TaskRequest;
 use crate::gateway::agent::cores::outgoing::answered;
 use crate::gateway::agent::link::Link;
-use crate::gateway::agent::pending_changes::{ActionTarget, PendingStep, RoomChange};
 use crate::gateway::agent::requests::Requests;
 use crate::gateway::agent::warnings::Refused;
 use crate::gateway::protocol::{Frames, Json};

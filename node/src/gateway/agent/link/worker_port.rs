@@ -23,8 +23,8 @@ use tracing::{debug, info, warn};
 use super::metered_stream::MeteredStream;
 use super::worker_stream::{StreamEnd, WorkerStream};
 use crate::gateway::Gateway;
-use crate::gateway::agent::agent_task;
 use crate::gateway::agent::moves::death_checks;
+use crate::gateway::agent::task;
 use crate::gateway::protocol::{Hello, VERSION};
 use crate::metrics::worker_metrics::LINKS_REFUSED;
 use crate::net::{Admission, BoxedIo, GuardedAcceptor, bearer, relay_header};
@@ -84,7 +84,7 @@ impl Gateway {
             warnings: Arc::default(),
         };
         if let Ok((stream, Some(hello))) = handshake.upgrade(Either::Right(stream)).await {
-            agent_task::run(handshake.gateway, hello, stream).await;
+            task::run(handshake.gateway, hello, stream).await;
         }
     }
 }
@@ -122,7 +122,7 @@ impl WorkerHandshake {
                 stream.close(StreamEnd::LongApplication).await;
             }
             Ok((stream, Some(hello))) if hello.version == VERSION => {
-                agent_task::run(self.gateway, hello, stream).await
+                task::run(self.gateway, hello, stream).await
             }
             Ok((stream, _)) => {
                 LINKS_REFUSED.add(1);

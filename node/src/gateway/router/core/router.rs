@@ -3,12 +3,6 @@
 //! `clients.rs` handles what happens to clients, and `workers.rs` what workers send.
 //! `lost_workers.rs` hands over the clients of a worker that has stopped or died.
 
-mod clients;
-mod lost_workers;
-#[cfg(test)]
-mod tests;
-mod workers;
-
 use std::mem::{replace, take};
 use std::sync::Arc;
 
@@ -34,18 +28,18 @@ const BATCH_BYTES: usize = 256 << 10;
 const BATCH_UPDATES: usize = 1024;
 
 pub(crate) struct Router {
-    config: Arc<GatewayConfig>,
-    last_number: u64,
+    pub(super) config: Arc<GatewayConfig>,
+    pub(super) last_number: u64,
     pub(crate) table: SocketTable,
     pub(crate) workers: WorkerPool,
     pub(crate) waiting: WaitingConnections,
     pub(crate) bucket_counts: BucketCounts,
     pub(crate) ends: EndOrder,
-    crashes: UnconfirmedCrashes,
+    pub(super) crashes: UnconfirmedCrashes,
     /// Whether actions of any worker have ever failed. Otherwise an ack needs no check.
-    has_failures: bool,
+    pub(super) has_failures: bool,
     /// The time of the last `handle_second`, which serves as a coarse clock.
-    checked_at: Instant,
+    pub(super) checked_at: Instant,
     /// The output. The caller must take and perform these after each call, in their order.
     pub(crate) actions: Vec<Action>,
 }
@@ -77,7 +71,7 @@ impl Router {
         self.last_number
     }
 
-    fn act(&mut self, socket: SocketNumber, step: SocketStep) {
+    pub(super) fn act(&mut self, socket: SocketNumber, step: SocketStep) {
         self.actions.push(Action::Socket(socket, step));
     }
 
@@ -114,7 +108,7 @@ impl Router {
     }
 
     /// Lists a connection without a worker. The caller must then call `assign_waiting`.
-    fn let_wait(&mut self, number: ConnectionNumber) {
+    pub(super) fn let_wait(&mut self, number: ConnectionNumber) {
         let connection = self.table.connection(number);
         let key = connection.and_then(|it| it.placement_key());
         let keeper = key.and(connection).and_then(|it| it.preferred_worker);
@@ -135,7 +129,7 @@ impl Router {
     }
 
     /// Gives the waiting connections without a placement key to workers, the oldest first.
-    fn assign_waiting(&mut self, facts: &dyn Facts) {
+    pub(super) fn assign_waiting(&mut self, facts: &dyn Facts) {
         self.actions.push(Action::WakeHandshakes);
         for keeper in self.waiting.keepers() {
             self.assign_to_keeper(keeper, facts);
@@ -161,7 +155,7 @@ impl Router {
 
     /// Gives a worker the connections whose requests it keeps, as far as it has room. If it stops or
     /// hangs, they can go to any worker.
-    fn assign_to_keeper(&mut self, keeper: WorkerId, facts: &dyn Facts) {
+    pub(super) fn assign_to_keeper(&mut self, keeper: WorkerId, facts: &dyn Facts) {
         let takes_them = self.workers.takes_checked_client(keeper);
         while !(takes_them && self.workers.is_crowded(keeper))
             && let Some(number) = self.waiting.pop_for_keeper(keeper)
@@ -174,12 +168,12 @@ impl Router {
         }
     }
 
-    fn preferred_worker(&self, of: ConnectionNumber) -> Option<WorkerId> {
+    pub(super) fn preferred_worker(&self, of: ConnectionNumber) -> Option<WorkerId> {
         let id = self.table.connection(of)?.preferred_worker?;
         self.workers.takes_checked_client(id).then_some(id)
     }
 
-    fn worker_for(
+    pub(super) fn worker_for(
         &self,
         of: ConnectionNumber,
         now: Instant,
@@ -195,7 +189,7 @@ impl Router {
         self.workers.choose_proven(now)
     }
 
-    fn is_admitted(&self, socket: SocketNumber, facts: &dyn Facts) -> bool {
+    pub(super) fn is_admitted(&self, socket: SocketNumber, facts: &dyn Facts) -> bool {
         self.table.socket(socket).is_some_and(|it| it.progress.is_decided())
             && !facts.is_held(socket)
     }
@@ -211,7 +205,7 @@ impl Router {
         }
     }
 
-    fn assign(
+    pub(super) fn assign(
         &mut self,
         of: ConnectionNumber,
         to: WorkerId,
@@ -271,7 +265,7 @@ impl Router {
     }
 
     /// Passes on the buffered items that the worker may get now. Then applies backpressure.
-    fn forward(&mut self, number: ConnectionNumber) {
+    pub(super) fn forward(&mut self, number: ConnectionNumber) {
         let Some((queue, sockets)) = self.table.queue_and_sockets(number) else { return };
         let worker = queue.worker().and_then(|worker| self.workers.get_mut(worker));
         let mut is_worker_full = false;

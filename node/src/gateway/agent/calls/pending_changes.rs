@@ -8,11 +8,11 @@ use std::time::Duration;
 use bytestring::ByteString;
 use tokio::sync::oneshot;
 
-use super::actions::used_namespace::UsedNamespace;
-use super::actions::waiting_removals::WaitingRemovals;
-use super::cores::action_order::{ActionOrder, Mark, StepNumber};
+use super::used_namespace::UsedNamespace;
+use super::waiting_removals::WaitingRemovals;
 use crate::adapter::AnswersFuture;
 use crate::gateway::Gateway;
+use crate::gateway::agent::cores::action_order::{ActionOrder, Mark, StepNumber};
 use crate::gateway::protocol::{RouterSlot, Selection, SocketNumber, WorkerCommand, WorkerFrame};
 use crate::protocol::socketio::Payload;
 use crate::server::{Agreed, ErrorKind};
@@ -21,7 +21,7 @@ use crate::util::lock::Lock as _;
 
 /// Work that the agent does once the change of the step, and all earlier changes, are committed or
 /// have failed.
-pub(super) enum PendingStep {
+pub(crate) enum PendingStep {
     /// An emit. If it fails, the worker gets a warning, except for [`ErrorKind::Gone`].
     Action,
     /// A volatile emit in the log. If it fails, it only counts as dropped.
@@ -56,38 +56,38 @@ pub(super) enum PendingStep {
 }
 
 /// An emit whose recipients answer.
-pub(super) struct AckRequest {
-    pub(super) request: u64,
+pub(crate) struct AckRequest {
+    pub(crate) request: u64,
     /// `None` if the emit was refused.
-    pub(super) answers: Option<AnswersFuture>,
-    pub(super) timeout: Duration,
-    pub(super) namespace: Arc<UsedNamespace>,
-    pub(super) target: ActionTarget,
+    pub(crate) answers: Option<AnswersFuture>,
+    pub(crate) timeout: Duration,
+    pub(crate) namespace: Arc<UsedNamespace>,
+    pub(crate) target: ActionTarget,
 }
 
 /// A join or a leave.
-pub(super) struct RoomChange {
+pub(crate) struct RoomChange {
     /// 0 if the worker does not await its end.
-    pub(super) request: u64,
-    pub(super) namespace: Arc<UsedNamespace>,
-    pub(super) target: ActionTarget,
+    pub(crate) request: u64,
+    pub(crate) namespace: Arc<UsedNamespace>,
+    pub(crate) target: ActionTarget,
     /// The rooms of a leave.
-    pub(super) left: Rooms,
+    pub(crate) left: Rooms,
     /// The rooms of a join for [`ActionTarget::Selection`].
-    pub(super) joined: Box<[ByteString]>,
+    pub(crate) joined: Box<[ByteString]>,
     /// For [`ActionTarget::Selection`].
-    pub(super) selected: Option<Box<Target>>,
+    pub(crate) selected: Option<Box<Target>>,
 }
 
 impl RoomChange {
-    pub(super) fn new(request: u64, namespace: Arc<UsedNamespace>, target: ActionTarget) -> Self {
+    pub(crate) fn new(request: u64, namespace: Arc<UsedNamespace>, target: ActionTarget) -> Self {
         let left = Rooms::new();
         Self { request, namespace, target, left, joined: Box::default(), selected: None }
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ActionTarget {
+pub(crate) enum ActionTarget {
     /// One socket, as in the frame `send`.
     Socket(SocketNumber),
     /// The sockets of a namespace or of rooms, as in the frame `emit`.
@@ -95,11 +95,11 @@ pub(super) enum ActionTarget {
 }
 
 /// Resolves when a router has handled the replies that came before a `fetch`, or is lost.
-pub(super) type Confirmation = oneshot::Receiver<()>;
+pub(crate) type Confirmation = oneshot::Receiver<()>;
 
 /// What has become of the change of a step.
 #[derive(Debug)]
-pub(super) enum StepOutcome {
+pub(crate) enum StepOutcome {
     Done,
     /// The change was invalid, the queue has refused it, or the agent waits no longer.
     Failed(ErrorKind),
@@ -144,24 +144,24 @@ struct LastPacket {
 }
 
 #[derive(Default)]
-pub(super) struct PendingChanges {
+pub(crate) struct PendingChanges {
     steps: VecDeque<Step>,
     last_packet: Option<LastPacket>,
     /// Alive until the sliced call of the worker has ended, also after `give_up`.
     sliced_call: Weak<()>,
-    pub(super) order: ActionOrder,
-    pub(super) removals: WaitingRemovals,
+    pub(crate) order: ActionOrder,
+    pub(crate) removals: WaitingRemovals,
 }
 
 impl PendingChanges {
-    pub(super) fn push(&mut self, change: Option<Agreed>, step: PendingStep) {
+    pub(crate) fn push(&mut self, change: Option<Agreed>, step: PendingStep) {
         let is_accepted = change.as_ref().is_some_and(Agreed::is_pending);
         self.steps.push_back(Step { change, is_accepted, step });
         self.order.push();
     }
 
     /// Adds an action. `packet_of` is its namespace, if it is an emit.
-    pub(super) fn push_action(
+    pub(crate) fn push_action(
         &mut self,
         action: Agreed,
         step: PendingStep,
@@ -176,26 +176,26 @@ impl PendingChanges {
     }
 
     /// Notes an action that later changes could overtake, because it has slices.
-    pub(super) fn begin_sliced_call(&mut self, action: Agreed) -> Agreed {
+    pub(crate) fn begin_sliced_call(&mut self, action: Agreed) -> Agreed {
         // Without a quorum, the worker goes on while its earlier call still runs.
         let running = self.sliced_call.upgrade().unwrap_or_default();
         self.sliced_call = Arc::downgrade(&running);
         action.inspect(move |_| drop(running))
     }
 
-    pub(super) fn has_sliced_call(&self) -> bool {
+    pub(crate) fn has_sliced_call(&self) -> bool {
         self.sliced_call.strong_count() > 0
     }
 
     /// Whether an ack in this namespace can [wait for the last action](Self::buffer_ack).
-    pub(super) fn can_buffer_ack(&self, namespace: &Namespace) -> bool {
+    pub(crate) fn can_buffer_ack(&self, namespace: &Namespace) -> bool {
         self.order.awaits(Mark::Action)
             && self.last_packet.as_ref().is_some_and(|packet| packet.namespace == *namespace)
     }
 
     /// Lets the delivery task send an ack directly behind the last action. This keeps the ack
     /// before later packets, without a change of its own in the log.
-    pub(super) fn buffer_ack(
+    pub(crate) fn buffer_ack(
         &mut self,
         gateway: &Arc<Gateway>,
         socket: SocketNumber,
@@ -221,11 +221,11 @@ impl PendingChanges {
 
     /// Stops waiting for the cluster: all pending changes count as failed, although they may still
     /// be committed. Acks that wait in the log are sent only then.
-    pub(super) fn give_up(&mut self) {
+    pub(crate) fn give_up(&mut self) {
         self.give_up_from(0);
     }
 
-    pub(super) fn give_up_last(&mut self) {
+    pub(crate) fn give_up_last(&mut self) {
         self.give_up_from(self.steps.len().saturating_sub(1));
     }
 
@@ -250,16 +250,16 @@ impl PendingChanges {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.steps.len()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.steps.is_empty()
     }
 
     /// Takes the oldest step once its change is committed or has failed.
-    pub(super) fn poll_next(
+    pub(crate) fn poll_next(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<(PendingStep, StepOutcome)> {

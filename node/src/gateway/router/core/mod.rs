@@ -2,25 +2,31 @@
 //!
 //! Everything that happens to a connection is an [`Item`]. The connection's queue buffers it until
 //! a worker may get it. Then it stays in that worker's queue until the worker has handled it.
-//! Start at `router/mod.rs`. Each other file has one part of the router's state.
+//! Start at `router.rs`, whose header names the files with its other methods. Each remaining file
+//! has one part of the router's state.
 
 mod actions;
 mod admissions;
 mod bucket_uses;
 mod choice;
+mod clients;
 mod connection_queue;
 mod crashes;
 mod end_order;
 mod kept_requests;
+mod lost_workers;
 mod outbox_watches;
 mod pending_acks;
 mod router;
 mod socket_progress;
 mod socket_table;
+#[cfg(test)]
+mod tests;
 mod waiting;
 mod worker_pool;
 mod worker_queue;
 mod worker_waits;
+mod workers;
 
 use bytes::Bytes;
 use bytestring::ByteString;

@@ -14,16 +14,16 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::WorkerAgent;
+use super::calls::pending_changes::PendingStep;
 use super::cores::link_phase::LinkStep;
 use super::cores::open_requests::TaskResponse;
 use super::link::Link;
+use super::link::option_check;
+use super::link::worker_stream::{EndCause, StreamEnd, WorkerMessage, WorkerStream};
 use super::moves::agent_state::AgentState;
 use super::moves::death_checks::{incarnation_token, report_fence};
-use super::pending_changes::PendingStep;
 use super::requests::server_events::send_server_event;
 use super::routers::agent_claims::check_claims;
-use super::stream::option_check;
-use super::stream::worker_stream::{EndCause, StreamEnd, WorkerMessage, WorkerStream};
 use crate::gateway::placement::Placement;
 #[cfg(feature = "planted-bugs")]
 use crate::gateway::planted::GatewayBug;

@@ -6,13 +6,13 @@ use bytestring::ByteString;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::super::worker_pool::Worker;
-use super::super::worker_queue::WorkerQueue;
-use super::super::{
+use super::router::Router;
+use super::worker_pool::Worker;
+use super::worker_queue::WorkerQueue;
+use super::{
     Action, AdmissionKind, ConnectPhase, CrashCounts, Facts, Item, SocketStep, Suspension,
     WorkerId, WorkerQuestion,
 };
-use super::Router;
 use crate::gateway::protocol::{
     Abilities, AgentCommand, AgentUpdate, ConnectionNumber, LONGEST_CLOSE_DELAY, RouterSlot,
     SocketNumber, UNWANTED_ACK, Verdict, WorkerCommand, WorkerReply, without_slot,

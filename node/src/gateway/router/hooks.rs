@@ -9,8 +9,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::checking_worker::RETRY_PAUSE;
+use super::core::{Facts, Item, Router, SocketStart, WorkerQuestion};
 use super::handshake_check::NO_BACKEND;
-use super::routing::{Facts, Item, Router, SocketStart, WorkerQuestion};
 use super::socket_handle::VerdictSender;
 use crate::adapter::Activity;
 #[cfg(feature = "planted-bugs")]

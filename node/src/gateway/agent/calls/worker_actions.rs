@@ -10,13 +10,15 @@ use tokio::time::Instant;
 use super::last_changes::{changeable, is_detached_here};
 use super::used_namespace::UsedNamespace;
 use crate::adapter::{Adapter, EmitFlags};
-use crate::gateway::agent::cores::action_order::Mark;
-use crate::gateway::agent::cores::volatile_order::VolatileOrder;
-use crate::gateway::agent::incoming::{
+use crate::gateway::agent::calls::incoming::{
     has_logged_packet_for, has_logged_packet_in, may_log_volatile,
 };
+use crate::gateway::agent::calls::pending_changes::{
+    AckRequest, ActionTarget, PendingStep, RoomChange,
+};
+use crate::gateway::agent::cores::action_order::Mark;
+use crate::gateway::agent::cores::volatile_order::VolatileOrder;
 use crate::gateway::agent::link::Link;
-use crate::gateway::agent::pending_changes::{AckRequest, ActionTarget, PendingStep, RoomChange};
 use crate::gateway::agent::routers::channels::Channels;
 use crate::gateway::agent::warnings::{Refused, code};
 use crate::gateway::protocol::{

@@ -1,23 +1,28 @@
 //! The state of a worker's link that all parts of its agent share.
 
+pub(super) mod metered_stream;
+pub(super) mod option_check;
+pub(super) mod worker_port;
+pub(super) mod worker_stream;
+
 use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::actions::numbered_calls::NumberedCalls;
-use super::actions::used_namespace::UsedNamespace;
+use super::calls::numbered_calls::NumberedCalls;
+use super::calls::pending_changes::PendingChanges;
+use super::calls::used_namespace::UsedNamespace;
 use super::cores::link_phase::LinkPhase;
 use super::cores::outage::Outage;
 use super::cores::outgoing::Outgoing;
 use super::cores::sockets::Sockets;
-use super::pending_changes::PendingChanges;
-use super::stream::worker_stream::StreamEnd;
 use crate::adapter::Cluster;
 use crate::gateway::Gateway;
 use crate::gateway::placement::hash_of;
 use crate::gateway::protocol::{Hello, WorkerCommand};
 use crate::gateway::router::WorkerId;
 use crate::raft::{Persistence, ProposalQueue, Status};
+use worker_stream::StreamEnd;
 
 pub(super) struct Link {
     pub(super) gateway: Arc<Gateway>,

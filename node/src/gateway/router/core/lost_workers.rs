@@ -11,7 +11,7 @@
 //!   `gateway.redeliver`.
 //!
 //! In both cases, unconfirmed items first return to their connections. Without a next worker, they
-//! wait, and a full queue pauses the client. `agent_task.rs` and `remote_workers.rs` report the loss.
+//! wait, and a full queue pauses the client. `task.rs` and `remote_workers.rs` report the loss.
 //!
 //! After a crash, each unhandled item may be a *poison message*: one that crashes every worker. So
 //! the next agent gives it to its worker alone (`cores/isolation.rs`). If that worker is lost before
@@ -25,11 +25,9 @@ use std::mem::take;
 
 use tracing::warn;
 
-use super::super::crashes::{UnconfirmedCrash, losses_of};
-use super::super::{
-    Action, Facts, HandoverCause, Item, LastEvents, SocketStep, Suspension, WorkerId,
-};
-use super::Router;
+use super::crashes::{UnconfirmedCrash, losses_of};
+use super::router::Router;
+use super::{Action, Facts, HandoverCause, Item, LastEvents, SocketStep, Suspension, WorkerId};
 #[cfg(feature = "planted-bugs")]
 use crate::gateway::planted::GatewayBug;
 use crate::gateway::protocol::{AgentCommand, AgentUpdate, ConnectionNumber, SocketNumber};
