@@ -46,7 +46,6 @@ pub(crate) use change::copy_data::{CopyData, NewData};
 pub(crate) use change::exclusions::Exclusions;
 pub use change::feature_level::FeatureLevel;
 pub use change::id::{InvalidId, Pid, SessionId, SocketId};
-pub(crate) use change::level_three::{LoadedData, Once, SessionEdit, SessionMerge, WorkerStep};
 pub(crate) use change::log_position::EmptySpan;
 pub(crate) use change::log_position::LogPosition;
 pub(crate) use change::login::{
@@ -54,6 +53,7 @@ pub(crate) use change::login::{
     USER_KEY, USER_ROOM, UserHash, right_to_join, right_to_room, rights_to_values, user_hash,
 };
 pub(crate) use change::notice::AddressedNotice;
+pub(crate) use change::once::Once;
 pub use change::outcome::ClaimRefusal;
 pub use change::outcome::Outcome;
 pub(crate) use change::packet_run::{PacketRun, PlainPacket, RawPacket, RunBuilder};
@@ -61,12 +61,14 @@ pub(crate) use change::packet_texts::PacketTexts;
 pub(crate) use change::presence::{
     Audience, MemberKey, NO_AUDIENCE, PresenceRooms, PresenceStep, RoomKey, WATCH_ROOM,
 };
+pub(crate) use change::session_merge::{SessionEdit, SessionMerge};
 pub use change::session_value::SessionValue;
 pub(crate) use change::sliced_call::{CallKey, SlicedChange};
 pub(crate) use change::target::{FIELD_HEADER_BYTES, GUESTS_PREFIX, large_integer, user_twin};
 pub use change::target::{FilterError, SessionFilter, Target};
 pub(crate) use change::text_patch::{PatchPiece, TextPatch};
 pub(crate) use change::ticket::{Keepers, TargetHash, Ticket, node_hash, room_hash};
+pub(crate) use change::worker_step::{LoadedData, WorkerStep};
 pub use change::{Change, NodeId, NodeUp, Owner, Packet, Proposal, RecoveryTerms, Rooms, SocketUp};
 pub(crate) use change::{ClaimKey, Incarnation, NO_CLAIM, SocketClaim};
 pub use lookup::SocketView;

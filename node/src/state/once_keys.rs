@@ -3,7 +3,7 @@
 use imbl::{OrdMap, OrdSet};
 
 use super::change::feature_level::FeatureLevel;
-use super::change::level_three::Once;
+use super::change::once::Once;
 use super::change::outcome::Outcome;
 
 pub(super) const KEPT_MS: u64 = 5 * 60 * 1000;

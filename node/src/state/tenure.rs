@@ -5,7 +5,7 @@
 //! The worker's node decides the second question by its own steady clock, so the clocks of the
 //! machines do not matter.
 
-use super::change::level_three::LoadedData;
+use super::change::worker_step::LoadedData;
 
 /// The bucket of the only key of the placement `single`.
 pub(super) const SINGLE_BUCKET: u16 = 0;

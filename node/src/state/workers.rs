@@ -14,8 +14,8 @@ use imbl::{OrdMap, Vector};
 use super::buckets::BucketTable;
 use super::change::Owner;
 use super::change::feature_level::FeatureLevel;
-use super::change::level_three::{LoadedData, WorkerStep};
 use super::change::outcome::Outcome;
+use super::change::worker_step::{LoadedData, WorkerStep};
 use super::nodes::NodeTable;
 use super::tenure::{SINGLE_BUCKET, Tenure};
 

@@ -7,9 +7,9 @@ use super::effect::{Effect, Effects};
 use crate::state::State;
 use crate::state::change::ChangeContext;
 use crate::state::change::id::{SessionBits, SessionId, SocketBits, SocketId};
-use crate::state::change::level_three::SessionMerge;
 use crate::state::change::login::{RightHash, rights_to_values};
 use crate::state::change::outcome::Outcome;
+use crate::state::change::session_merge::SessionMerge;
 use crate::state::change::session_value::SessionValue;
 use crate::state::recovery::socket_rights::RightsEvent;
 

@@ -6,37 +6,41 @@ pub(super) mod copy_data;
 pub(super) mod exclusions;
 pub(super) mod feature_level;
 pub(super) mod id;
-pub(super) mod level_three;
 pub(super) mod log_position;
 pub(super) mod login;
 mod names;
 pub(super) mod notice;
+pub(super) mod once;
 pub(super) mod outcome;
 pub(super) mod packet_run;
 pub(super) mod packet_texts;
 pub(super) mod presence;
+pub(super) mod session_merge;
 pub(super) mod session_value;
 pub(super) mod sliced_call;
 pub(super) mod target;
 pub(super) mod text_patch;
 pub(super) mod ticket;
+pub(super) mod worker_step;
 
 use bytestring::ByteString;
 
 use crate::protocol::socketio::Payload;
 use feature_level::FeatureLevel;
 use id::{Pid, SessionId, SocketId};
-use level_three::{Once, SessionMerge, WorkerStep};
 use log_position::{EmptySpan, LogPosition};
 use login::{ReconnectMode, Revoke, RightHash, TokenLogin, UserHash};
 pub(crate) use names::Namespace;
 pub use names::Rooms;
 use notice::AddressedNotice;
+use once::Once;
 use packet_run::PacketRun;
 use presence::PresenceStep;
+use session_merge::SessionMerge;
 use sliced_call::{CallKey, SlicedCall, SlicedChange};
 use target::Target;
 use ticket::Ticket;
+use worker_step::WorkerStep;
 
 /// A raft node id: 48 random bits, drawn when a node first starts on an empty disk. A node needs
 /// its id before it has a log, and no id is ever used again.

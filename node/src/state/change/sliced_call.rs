@@ -1,6 +1,6 @@
 //! A join, leave, disconnect or session write for many sockets, which is applied in slices.
 
-use super::level_three::SessionMerge;
+use super::session_merge::SessionMerge;
 use super::target::Target;
 use super::{Namespace, Rooms};
 

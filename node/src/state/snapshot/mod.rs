@@ -6,12 +6,12 @@ pub(super) mod dump;
 mod fields;
 pub(super) mod kept_departures;
 pub(super) mod kept_packets;
-mod level_three;
 mod long_lists;
 mod packet_rows;
 mod presence;
 mod revocations;
 mod running_calls;
+mod workers_and_once_keys;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -90,7 +90,7 @@ impl State {
             shared_window_bytes: self.shared_windows.max_bytes,
             running_calls: self.sliced_calls.iter().map(running_calls::encode).collect(),
             presence: presence::encode_presence(&self.presence),
-            ..revocations::encode(&self.revocations, self.encode_level_three())
+            ..revocations::encode(&self.revocations, self.encode_worker_tables())
         };
         self.encode_with_long_lists([head, counts, middle, tail], &scopes)
     }
@@ -126,7 +126,7 @@ impl State {
             return Err(DecodeError::UnknownFeatureLevel { found: feature_level });
         }
         let mut state = Self { index: snapshot.index, feature_level, ..Self::default() };
-        state.restore_level_three(&snapshot).map_err(DecodeError::Invalid)?;
+        state.restore_workers_and_once_keys(&snapshot).map_err(DecodeError::Invalid)?;
         state.revocations = revocations::decode(&snapshot);
         // The snapshot has no counters for kinds that are newer than its writer. They stay 0.
         for (count, stored) in state.applied.0.iter_mut().zip(snapshot.applied) {

@@ -1,4 +1,4 @@
-//! Encodes and decodes the tables of feature level 3: idempotency keys, and workers with their calls.
+//! Encodes and decodes the tables of idempotency keys, and of workers with their calls.
 
 use bytes::Bytes;
 use flotilla_proto::state as proto;
@@ -7,7 +7,7 @@ use crate::state::State;
 use crate::state::buckets::Bucket;
 use crate::state::callers::Caller;
 use crate::state::change::Owner;
-use crate::state::change::level_three::LoadedData;
+use crate::state::change::worker_step::LoadedData;
 use crate::state::tenure::Tenure;
 use crate::state::workers::{Holder, WorkerRow};
 
@@ -21,7 +21,7 @@ impl State {
     }
 
     /// A snapshot that has only the tables of the workers.
-    pub(super) fn encode_level_three(&self) -> proto::Snapshot {
+    pub(super) fn encode_worker_tables(&self) -> proto::Snapshot {
         let workers = self.workers.rows.iter().map(|row| proto::Worker {
             agent: row.agent,
             owner: Some(proto::Owner { node: row.owner.node, incarnation: row.owner.incarnation }),
@@ -61,7 +61,7 @@ impl State {
     }
 
     /// The error says what is invalid.
-    pub(super) fn restore_level_three(
+    pub(super) fn restore_workers_and_once_keys(
         &mut self,
         snapshot: &proto::Snapshot,
     ) -> Result<(), &'static str> {

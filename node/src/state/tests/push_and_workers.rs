@@ -1,4 +1,4 @@
-//! Tests the changes of feature level 3, and that a snapshot keeps what they store.
+//! Tests the changes for push and workers, and that a snapshot keeps what they store.
 
 use super::*;
 use crate::state::once_keys::KEPT_MS;
