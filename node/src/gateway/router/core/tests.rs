@@ -1,14 +1,15 @@
 //! Tests the router without a node.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use proptest::prelude::*;
 
 use super::*;
-use super::{SocketDetails, SocketStart, WorkerQuestion};
 use crate::gateway::protocol::{
-    Abilities, AgentCommand, FIRST_SLOT, RecoveredSocket, UNWANTED_ACK, WorkerCommand, WorkerReply,
+    Abilities, AgentCommand, ConnectionNumber, FIRST_SLOT, FrameBatch, RecoveredSocket,
+    UNWANTED_ACK, WorkerCommand, WorkerReply,
 };
 use crate::protocol::socketio::Payload;
 use crate::state::SocketId;
