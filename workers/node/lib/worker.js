@@ -1,4 +1,4 @@
-// Keeps one link to the cluster: dials the nodes in turn, stores calls while there is no link, and resends unsettled ones.
+// Keeps one link to the cluster: dials the nodes in turn, and dials the next one when a link ends.
 "use strict";
 
 const { randomInt } = require("node:crypto");
@@ -10,33 +10,26 @@ const { Engine } = require("./sockets/engine");
 const { Fetches } = require("./calls/fetches");
 const { noteEarlyRequest } = require("./process/idle-process");
 const { JobCalls } = require("./emitter/job-calls");
-const { KeptCalls, Kind } = require("./calls/kept-calls");
-const { frameBytes } = require("./link/link");
-const { KEY_FIX, URL_FIX, WORKERS_PATH, role } = require("./options");
-const { NO_ATTACHMENTS } = require("./link/payload");
+const { KEY_FIX, URL_FIX, WORKERS_PATH } = require("./options");
+const { Outbound } = require("./calls/outbound");
 const { findPreferredUrl } = require("./link/preferred-node");
 const { Presence } = require("./calls/presence");
 const { ClientProxy } = require("./handshakes/proxy");
 const { Questions } = require("./calls/questions");
 const { clearReadyFile, writeReadyFile } = require("./process/ready-file");
+const { Role } = require("./standby/role");
 const { RoomChanges } = require("./calls/room-changes");
 const { ServerEvents } = require("./calls/server-events");
 const { SettingsCheck } = require("./process/settings-check");
 const { unwatchProcess, watchProcess } = require("./process/shutdown");
 const { Standby } = require("./standby/standby");
-const { StandbyEmits } = require("./standby/standby-emits");
 const { OLD_DATA, Takeover } = require("./standby/takeover");
 const { delay } = require("./timers");
 const { writeTrialNote } = require("./process/trial");
 const { TWO_SERVERS, forgetUse, hasRival, noteUse } = require("./process/two-servers");
 const { Verdicts } = require("./handshakes/verdicts");
-const { printNotice, warn, warnNow, warnOnce } = require("./warnings");
+const { printNotice, warn, warnNow } = require("./warnings");
 
-/** @import { SocketName } from "./calls/kept-calls" */
-
-/** For the backlog and the kept calls together. Removals have the reserve in addition. */
-const MAX_WAITING_BYTES = 16 * 1024 * 1024;
-const RESERVE_BYTES = 4 * 1024 * 1024;
 const MAX_REDIAL_MS = 1000;
 /** How long a request at the application's port waits for a link. */
 const LINK_WAIT_MS = 5000;
@@ -56,17 +49,7 @@ const ADAPTER_WAIT_MS = 10_000;
 const NO_ADAPTER =
   "FLOTILLA_ADAPTER is keep, but the application has set no adapter, so its clients would miss the packets of old servers. " +
   "Call io.adapter() before the server listens, or remove the variable";
-const JOB_EMITS =
-  "A broadcast reaches nobody, because FLOTILLA_ROLE is job. A job emits with @flotilla/socket.io/emitter";
 const UNSENT = "This process exits before its last emits have left. Let it end without process.exit()";
-const NO_LINK =
-  "This worker ends without a link to a node, so its queued emits and changes are lost. List several nodes in FLOTILLA_URL";
-const UNSETTLED =
-  "This worker ends before the cluster has confirmed its last emits and changes. They may be lost, because its node or its link has failed";
-const FULL = "16 MiB of broadcasts and changes wait for a node of FLOTILLA_URL. Further ones are dropped";
-const FULL_WHILE_FENCED =
-  "16 MiB of broadcasts and changes wait for a node that has no quorum. Further ones are not kept, and may be lost";
-const RESERVE_FULL = "The reserve of 4 MiB for leaves and disconnects is full, too. Further ones may be lost";
 
 /**
  * @param {URL} url
@@ -94,7 +77,6 @@ class Worker {
   questions = new Questions();
   presence = new Presence();
   backlogReports = new BacklogReports();
-  keptCalls = new KeptCalls();
   /** @type {Fetches} */
   fetches = new Fetches(this);
   /** @type {JobCalls} */
@@ -107,8 +89,6 @@ class Worker {
   settingsCheck = new SettingsCheck(this);
   /** @type {Standby} */
   standby = new Standby(this);
-  /** @type {StandbyEmits} */
-  standbyEmits = new StandbyEmits(this);
   /** @type {Takeover} */
   takeover = new Takeover(this);
   /** @type {unknown} with FLOTILLA_ADAPTER=keep: the argument of `io.adapter()` */
@@ -147,17 +127,12 @@ class Worker {
   #givenUrls = new WeakMap();
   /** @type {Promise<void> | undefined} the same for all callers of `start`, so that one of them can handle it */
   #refusal;
-  /** @type {{ frame: string, attachments: readonly Buffer[], kind: number }[]} the calls that no link has had */
-  #backlog = [];
-  #backlogBytes = 0;
-  /** @type {number | undefined} the bytes of the removals beyond the limit; nothing until a call has met the limit */
-  #usedReserve;
-  #returnedCalls = 0;
   #events = new EventEmitter().setMaxListeners(0);
 
   /** @param {import("./options").Options} options */
   constructor(options) {
     this.options = options;
+    this.outbound = new Outbound(options.standbyEmits !== "cluster", warn);
     this.engine.once("outgoing_listener", () => (this.hasOutgoingListeners = true));
   }
 
@@ -177,14 +152,14 @@ class Worker {
     return last && !last.link.isOpen && last.state !== "released" ? last : undefined;
   }
 
-  /** How many calls wait for a link. */
-  get queuedCalls() {
-    return this.#backlog.length + this.fetches.size;
+  /** Takes the calls that are not for one socket. Without a link, the process may be a job. */
+  get calls() {
+    return this.link ? this.outbound : this.jobCalls;
   }
 
   /** With the placement "single": whether this worker is the active one. */
   get hasSingleKey() {
-    return this.link !== undefined && Boolean(this.dispatcher?.isActive);
+    return this.link !== undefined && this.outbound.role === Role.ACTIVE && !this.dispatcher?.hasLetGo;
   }
 
   /** Resolves at the first link, or at `stop`. Rejects if the nodes refuse the worker before that. */
@@ -205,9 +180,7 @@ class Worker {
         stop.abort();
         this.#run = undefined;
         unwatchProcess(this);
-        this.standbyEmits.noteStop(this.#backlog.length);
-        if (this.isStopped && this.#backlog.length > 0 && !this.standbyEmits.mustWait) warnNow("lost call", NO_LINK);
-        this.#warnOfUnsettledCalls();
+        if (this.isStopped) this.#warnOfLosses();
         this.link?.closed.then(() => this.#endCalls());
         this.#endCalls();
       });
@@ -249,16 +222,12 @@ class Worker {
     if (code !== 0) this.dispatcher?.dropUndecided();
     const link = this.dispatcher?.link.isLingering ? this.dispatcher.link : this.link;
     if (link?.flushAtExit() === false) warnNow("unsent", UNSENT);
-    else if (this.isStarted && !link && this.#backlog.length > 0) warnNow("lost call", NO_LINK);
-    else if (this.isStarted) this.standbyEmits.noteStop(this.#backlog.length);
-    this.#warnOfUnsettledCalls();
+    if (this.isStarted || link) this.#warnOfLosses();
     this.dispatcher?.reportObservables();
   }
 
-  /** A healthy node commits the calls of the last moments, although no `settled` says so any more. */
-  #warnOfUnsettledCalls() {
-    const { size, isFenced } = this.keptCalls;
-    if (size > 0 && (isFenced || this.#lostLink)) warnNow("unsettled calls", UNSETTLED);
+  #warnOfLosses() {
+    for (const loss of this.outbound.losses()) warnNow(loss.replace(/^\d+/, ""), loss);
   }
 
   /** Call it for a call that has no link, after `stop`. */
@@ -345,18 +314,16 @@ class Worker {
 
   /**
    * @param {URL} url
-   * @param {import("./link/link").Welcome} welcome
+   * @param {import("./link/frames").Welcome} welcome
+   * @param {import("./link/link").Link} link
    */
-  linked(url, welcome) {
+  linked(url, welcome, link) {
     const given = this.#givenUrls.get(url);
     if (given) given.pathname = WORKERS_PATH;
     this.adoptNode(url, welcome);
-    this.#resend(welcome);
+    this.outbound.beginLink(welcome, link);
     this.#welcomed = this.dispatcher;
-    this.#usedReserve = undefined;
     this.takeover.linked(welcome);
-    this.standbyEmits.linked(welcome);
-    this.#sendBacklog();
     this.fetches.retry();
     this.presence.linked(welcome);
     this.standby.linked(welcome);
@@ -368,7 +335,7 @@ class Worker {
   /**
    * Called for each new link, and when a link has moved to another node.
    * @param {URL} url
-   * @param {import("./link/link").Welcome} welcome
+   * @param {import("./link/frames").Welcome} welcome
    */
   adoptNode(url, welcome) {
     if (!this.#clientAddress || this.#hasWarnedOfLink) printNotice(`linked to the node ${welcome.node} at ${url.host}`);
@@ -388,28 +355,6 @@ class Worker {
     return this.preferredUrl && (this.#givenUrls.get(url) ?? url).href === this.preferredUrl.href;
   }
 
-  /** Called when a lease or a connection has shown whether this worker is active. */
-  noteRole() {
-    this.standbyEmits.noteRole();
-    this.#sendBacklog();
-  }
-
-  /** @param {import("./link/link").Welcome} welcome of a new link */
-  #resend({ settled }) {
-    const { keptCalls, link } = this;
-    keptCalls.settle(settled);
-    keptCalls.resend((frame, attachments, number) => link?.write(frame, attachments, number));
-  }
-
-  #sendBacklog() {
-    const { link } = this;
-    if (!link || this.#backlog.length === 0 || this.standbyEmits.mustWait) return;
-    this.#backlogBytes = 0;
-    const { isMuted } = this.standbyEmits;
-    for (const { frame, attachments, kind } of this.#backlog.splice(0))
-      if (!isMuted || frame.startsWith('["server_emit"')) this.#send(link, frame, attachments, kind);
-  }
-
   /** Resolves to the address at which the linked node serves clients, if there is a link soon. */
   async clientAddress() {
     if (!this.allowsUse("clients")) return undefined;
@@ -417,132 +362,6 @@ class Worker {
     if (!this.link && this.isStarted)
       await Promise.allSettled([once(this.#events, "linked", { signal: AbortSignal.timeout(LINK_WAIT_MS) })]);
     return this.link && this.isStarted ? this.#clientAddress : undefined;
-  }
-
-  /**
-   * Sends a frame that any node can carry out.
-   * @param {string} frame
-   * @returns {boolean} false if the frame was dropped
-   */
-  write(frame, attachments = NO_ATTACHMENTS, kind = Kind.TRANSIENT) {
-    const { link } = this;
-    if (link) return this.#send(link, frame, attachments, this.#kindNow(kind));
-    if (role() === "job") {
-      warnOnce("job", JOB_EMITS);
-      this.jobCalls.noteDropped();
-      return false;
-    }
-    return this.#store(frame, attachments, kind);
-  }
-
-  /**
-   * Like `write`, for a frame that clients notice: a broadcast, or a change of a target.
-   * @type {(decision: "send" | "hold", kind: number, frame: string, attachments?: readonly Buffer[]) => void}
-   */
-  writeEffect(decision, kind, frame, attachments = NO_ATTACHMENTS) {
-    // A kept adapter has its own channel, which can separate the two servers.
-    if (!this.options.keepsAdapter && !this.allowsUse("calls")) return;
-    if (decision === "hold") this.#store(frame, attachments, kind);
-    else if (this.link) this.write(frame, attachments, kind);
-    else if (!this.jobCalls.send([frame, attachments], () => this.#takeBack(frame, attachments, kind)))
-      this.write(frame, attachments, kind);
-  }
-
-  /**
-   * Like `write`, for an effect or a removal with the number of a connected socket.
-   * @type {(handle: import("./sockets/handle").SocketHandle, frame: string, attachments: readonly Buffer[], kind: number) => boolean}
-   */
-  writeForSocket(handle, frame, attachments, kind) {
-    if (handle.link.isOpen) return this.#send(handle.link, frame, attachments, this.#kindNow(kind), handle);
-    // The socket ends in a moment. Only a kept call can name it on the next link.
-    const bytes = frameBytes(frame, attachments);
-    if (this.isStopped || !this.#makeRoomWithoutLink(kind, bytes)) return false;
-    if (!this.standbyEmits.mustWait) this.#keepBacklog();
-    this.keptCalls.add(frame, attachments, bytes, handle);
-    return true;
-  }
-
-  /** Numbers the broadcasts since the end of the link, so that the next kept call does not overtake them. */
-  #keepBacklog() {
-    for (const call of this.#backlog.splice(0)) {
-      if (call.kind === Kind.TRANSIENT) this.#backlog.push(call);
-      else {
-        const bytes = frameBytes(call.frame, call.attachments);
-        this.#backlogBytes -= bytes;
-        this.keptCalls.add(call.frame, call.attachments, bytes);
-      }
-    }
-  }
-
-  /** @param {number} kind of a call that the application makes now */
-  #kindNow(kind) {
-    return kind === Kind.EFFECT && this.dispatcher?.isImmediate ? Kind.TRANSIENT : kind;
-  }
-
-  /** @type {(link: import("./link/link").Link, frame: string, attachments: readonly Buffer[], kind: number, socket?: SocketName) => boolean} */
-  #send(link, frame, attachments, kind, socket) {
-    const { keptCalls } = this;
-    const isKept =
-      kind !== Kind.TRANSIENT &&
-      (!keptCalls.isFenced || this.#makeRoom(kind, frameBytes(frame, attachments), FULL_WHILE_FENCED));
-    const bytes = link.write(frame, attachments, isKept ? keptCalls.sent + 1 : 0);
-    if (isKept && bytes > 0) keptCalls.add(frame, attachments, bytes, socket);
-    return bytes > 0;
-  }
-
-  /**
-   * Takes back a call that has not reached the HTTP API. It is older than the calls since the start.
-   * @type {(frame: string, attachments: readonly Buffer[], kind: number) => void}
-   */
-  #takeBack(frame, attachments, kind) {
-    if (this.link) return void this.write(frame, attachments, kind);
-    this.#addToBacklog(this.#returnedCalls++, frame, attachments, kind);
-  }
-
-  /** @type {(frame: string, attachments: readonly Buffer[], kind: number) => boolean} */
-  #store(frame, attachments, kind) {
-    // Only another `start` would send the frame.
-    if (this.isStopped && !this.link) this.warnOfLostCall();
-    else this.jobCalls.noteWaiting();
-    return this.#addToBacklog(this.#backlog.length, frame, attachments, kind);
-  }
-
-  /** @type {(index: number, frame: string, attachments: readonly Buffer[], kind: number) => boolean} */
-  #addToBacklog(index, frame, attachments, kind) {
-    const bytes = frameBytes(frame, attachments);
-    if (!this.#makeRoomWithoutLink(kind, bytes)) return false;
-    this.#backlog.splice(index, 0, { frame, attachments, kind });
-    this.#backlogBytes += bytes;
-    return true;
-  }
-
-  /** @type {(kind: number, bytes: number) => boolean} */
-  #makeRoomWithoutLink(kind, bytes) {
-    if (this.#makeRoom(kind, bytes, FULL)) return true;
-    this.backlogReports.dropped += 1;
-    this.jobCalls.noteDropped();
-    return false;
-  }
-
-  /**
-   * Decides whether another call may wait. The reserve has a count of its own, because the kept calls of a link can
-   * exceed the limit by any amount before that link ends.
-   * @param {number} kind
-   * @param {number} bytes
-   * @param {string} warning for the first call beyond the limit
-   */
-  #makeRoom(kind, bytes, warning) {
-    const keptBytes = this.link && !this.keptCalls.isFenced ? 0 : this.keptCalls.bytes;
-    if (this.#backlogBytes + keptBytes <= MAX_WAITING_BYTES) {
-      this.#usedReserve = undefined;
-      return true;
-    }
-    if (this.#usedReserve === undefined) warn(warning);
-    this.#usedReserve ??= 0;
-    if (kind !== Kind.REMOVAL || this.#usedReserve > RESERVE_BYTES) return false;
-    this.#usedReserve += bytes;
-    if (this.#usedReserve > RESERVE_BYTES) warn(RESERVE_FULL);
-    return true;
   }
 }
 

@@ -102,7 +102,7 @@ class BaseServer:
     def _kept(self, session: Filter | None, is_local: bool = False) -> KeptManager | None:
         """The kept manager, if a call also concerns old servers. These would take a filter for "everybody"."""
         bridge = self.bridge
-        return bridge.kept if bridge and not is_local and session is None and not bridge.emits.is_muted else None
+        return bridge.kept if bridge and not is_local and session is None and not bridge.outbound.is_muted else None
 
     def _is_own(self, sid: object, namespace: str | None) -> bool:
         return bool(self.bridge and self.bridge.registry.get(sid, namespace or "/"))

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
-from .calls.kept_calls import KeptCalls
+from .calls.outbound import Outbound
 from .calls.packet_limits import PacketLimits
 from .link.payload import to_json
 from .link.preferred_node import find_preferred_url
@@ -74,6 +74,13 @@ def drain_seconds() -> float:
     return int(milliseconds) / 1000
 
 
+def mutes_standby() -> bool:
+    choice = os.environ.get("FLOTILLA_STANDBY_EMITS", "").strip()
+    if choice not in ("", "local", "cluster"):
+        raise ConfigurationError(f"FLOTILLA_STANDBY_EMITS is {choice!r}. Set it to local or cluster")
+    return choice != "cluster"
+
+
 def takes_over_at_once() -> bool:
     choice = os.environ.get("FLOTILLA_TAKEOVER", "").strip()
     if choice not in ("", "restart", "immediate"):
@@ -112,11 +119,13 @@ class Nodes:
     was_welcomed: ClassVar[bool] = False
 
     def __init__(
-        self, namespaces: Namespaces, calls: KeptCalls, program: str, url: str | None = None, key: str | None = None
+        self, namespaces: Namespaces, outbound: Outbound, program: str, url: str | None = None, key: str | None = None
     ) -> None:
         self.namespaces = namespaces
-        self.calls = calls
-        self.takeover = Takeover(takes_over_at_once(), log)
+        self.outbound = outbound
+        # The field `calls` of the present link's hello, which a move repeats.
+        self._calls: dict[str, object] = {}
+        self.takeover = Takeover(takes_over_at_once(), outbound, log)
         self.packet_limits = PacketLimits()
         # Further fields of the hello.
         self.extras: dict[str, object] = {"program": program} if program else {}
@@ -177,12 +186,14 @@ class Nodes:
         return itertools.takewhile(lambda _url: time.monotonic() < deadline, urls)
 
     def hello(self, url: str, ticket: str | None = None) -> str:
+        if ticket is None:
+            self._calls = self.outbound.next_hello()
         hello = {
             "version": 1,
             "name": worker_name(),
             "application": os.environ.get("FLOTILLA_APPLICATION", ""),
             "package": f"python {VERSION}",
-            "calls": self.calls.hello(is_move=ticket is not None),
+            "calls": self._calls,
             # Only nodes of 0.2.0 read the six constants.
             "admits": True,
             "last_changes": True,

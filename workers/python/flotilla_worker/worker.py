@@ -10,6 +10,7 @@ from .calls.confirmations import Confirmation, Confirmations
 from .calls.emit_runs import EmitRuns
 from .calls.fetches import Fetches, Rows
 from .calls.members import Members, RoomMember, member_rooms, wait_with_asyncio
+from .calls.outbound import Outbound
 from .calls.packet_limits import PacketLimits
 from .calls.presence import P, Presence, check_handler
 from .data.session import Filter, filtered
@@ -19,11 +20,11 @@ from .link.link_reports import LinkReports
 from .link.outbox import Outbox
 from .link.payload import DIRECT, Payload, emit_frame, encode_args, encode_frame, room_names
 from .process.program import program_name
-from .settings import STOP_SIGNALS, Nodes, log
+from .settings import STOP_SIGNALS, Nodes, log, mutes_standby
 from .sockets.dispatcher import Dispatcher, Handler
-from .sockets.life import Effect, Fate, fate
+from .sockets.life import fate
 from .sockets.namespaces import Namespaces, check_namespace
-from .standby.standby_emits import StandbyEmits
+from .standby.role import Role
 
 H = TypeVar("H", bound=Handler)
 Rooms = str | int | Iterable[str | int]
@@ -50,7 +51,7 @@ class Worker:
         self._fetches = Fetches(self.linked)
         self._is_serving = False
         self._has_warned_of_disconnect = False
-        self._emits = StandbyEmits(log)
+        self._outbound = Outbound(mutes_standby(), log)
         self._confirmations = Confirmations()
         self._runs = EmitRuns(log)
         self._presence, self._members = Presence(log, can_await=True), Members(self._is_heard)
@@ -102,7 +103,7 @@ class Worker:
         if self._runs.note_emit():
             self._runs.warn()
         if not self._is_heard():
-            self._emits.report_loss()
+            self._outbound.report_loss()
 
     def sockets_join(
         self,
@@ -131,9 +132,9 @@ class Worker:
         if not (frame := self._selection(kind, namespace, to, skip, rooms)):
             return Confirmation.immediate()
         frame = self._checked(frame, session)
-        if self._emits.is_muted or fate(Effect.JOIN) is Fate.DROP:
+        if self._outbound.is_muted or fate("join") == "drop":
             return Confirmation.immediate()
-        return self._confirmations.send(frame, self._emits.write)
+        return self._confirmations.send(frame, self._outbound.send)
 
     def disconnect_sockets(
         self,
@@ -208,8 +209,8 @@ class Worker:
 
     def _write(self, frame: Payload, session: Filter | None, is_query: bool = False) -> None:
         frame = self._checked(frame, session)
-        if fate(Effect.ASK if is_query else Effect.EMIT) is Fate.SEND:
-            (self._dispatcher.outbox if self._dispatcher and is_query else self._emits).write(frame)
+        if fate("ask" if is_query else "emit") == "send":
+            (self._dispatcher.outbox.write if self._dispatcher and is_query else self._outbound.send)(frame)
 
     def _checked(self, frame: Payload, session: Filter | None) -> Payload:
         """Adds the filter. Raises if the worker cannot send the frame."""
@@ -220,7 +221,9 @@ class Worker:
 
     def is_active(self) -> bool:
         """False for a standby of the placement "single", and for a worker without a link."""
-        return self._emits.is_active
+        outbound = self._outbound
+        has_key = outbound.role is Role.ACTIVE and not (self._dispatcher and self._dispatcher.has_let_go)
+        return outbound.is_linked and not outbound.is_stopped and (has_key or not outbound.is_single)
 
     def stop(self) -> None:
         """Makes `serve` hand the clients over and return."""
@@ -242,9 +245,10 @@ class Worker:
     async def serve(self) -> None:
         """Serves until `stop`, and dials the next node when a link ends. Raises `ConfigurationError`."""
         self._is_serving, self._fetches = True, Fetches(self.linked)
+        self._outbound.is_stopped = False
         self._runs.note_loop()
         try:
-            self._nodes = Nodes(self._namespaces, self._emits.calls, self._program, self._url, self._key)
+            self._nodes = Nodes(self._namespaces, self._outbound, self._program, self._url, self._key)
             self._packet_limits = self._nodes.packet_limits
             await self._uplink.serve(self._nodes)
             self._nodes.takeover.exit_if_old()
@@ -254,7 +258,7 @@ class Worker:
             self.linked.clear()
             if not self._is_heard():
                 self._confirmations.note_end_of_link()
-            self._emits.note_stop()
+            self._outbound.note_stop()
 
     def _open(self, node: Node, outbox: Outbox) -> Dispatcher:
         dispatcher = Dispatcher(
@@ -265,11 +269,9 @@ class Worker:
             self.linked.clear,
             self._presence,
             self._members,
-            self._emits,
             self._confirmations,
             self._note_emit,
         )
-        self._emits.note_link(node.welcome, outbox)
         self._dispatcher = dispatcher
         self._namespaces.note_link(outbox)
         self._link_reports.note_link(node, self._nodes)

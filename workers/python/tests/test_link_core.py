@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from flotilla_worker.calls.kept_calls import KeptCalls
+from flotilla_worker.calls.outbound import Outbound
 from flotilla_worker.link.link_core import REPORT_SECONDS, RESTART_SECONDS, LinkCore, Node
 
 
@@ -16,7 +16,9 @@ class Link:
         self.receiver = Mock()
         host = Mock(is_stopping=False, submitted_jobs=0, open_receiver=lambda _node, _outbox: self.receiver)
         node = Node("ws://a:6001/v1/workers", "127.0.0.1", {"max_message_bytes": 2**20, "settled": 0})
-        self.core = LinkCore(host, Mock(calls=KeptCalls(Mock())), node, wake=lambda: None, clock=lambda: self.now)
+        self.core = LinkCore(
+            host, Mock(outbound=Outbound(True, Mock())), node, wake=lambda: None, clock=lambda: self.now
+        )
 
     def run_turn(self, handler_seconds=0.0):
         """Returns the number of frames in the turn."""

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from flotilla_worker.calls.kept_calls import KeptCalls
+from flotilla_worker.calls.outbound import Outbound
 from flotilla_worker.link.preferred_node import find_preferred_url
 from flotilla_worker.settings import Nodes, log
 from flotilla_worker.sockets.namespaces import Namespaces
@@ -18,7 +18,7 @@ URLS = [FIRST, SECOND, IPV6, LONG_PATH, SHORT_PATH]
 
 
 def new_nodes():
-    return Nodes(Namespaces(list), KeptCalls(log), "", ",".join(URLS))
+    return Nodes(Namespaces(list), Outbound(True, log), "", ",".join(URLS))
 
 
 @pytest.fixture

@@ -6,6 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from flotilla_worker.calls.outbound import Outbound
 from flotilla_worker.link.connect_frame import Connect
 from flotilla_worker.link.outbox import Outbox
 from flotilla_worker.sockets.socket import LinkParts, Socket
@@ -16,7 +17,7 @@ UNSAVED = ["data_unsaved", 1]
 
 class Client:
     def __init__(self, data):
-        self.outbox = Outbox(2**20, wake=lambda: None, calls=Mock(), calling_job=Mock())
+        self.outbox = Outbox(2**20, wake=lambda: None, outbound=Outbound(True, Mock()), calling_job=Mock())
         link = LinkParts(self.outbox, Mock(), Mock(), note_emit=Mock(), is_placed=False)
         self.socket = Socket(Connect.read(["connect", 1, 1, "sid", "/", 0, {}, {}, [], data, {}, {}]), link)
 

@@ -21,7 +21,8 @@ class LinkedWorker:
         self.worker = Worker()
         self.worker.on("say", namespace="/chat")(print)
         self.worker._nodes = Mock()
-        self.outbox = Outbox(2**20, wake=lambda: None, calls=self.worker._emits.calls, calling_job=Mock())
+        self.outbox = Outbox(2**20, wake=lambda: None, outbound=self.worker._outbound, calling_job=Mock())
+        self.worker._outbound.begin_link(WELCOME, self.outbox)
         self.dispatcher = self.worker._open(Node("ws://a:6001/v1/workers", "127.0.0.1", WELCOME), self.outbox)
         asyncio.run(self.connect())
 

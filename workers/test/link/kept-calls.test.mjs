@@ -179,7 +179,7 @@ test("the limit applies only without a link, and leaves a reserve for removals",
   breakLink();
   io.emit("dropped");
   for (let count = 0; count < 5; count++) io.in(MEBIBYTE).disconnectSockets();
-  assert.match(warnings(), /16 MiB of broadcasts .* are dropped\n.*reserve of 4 MiB/);
+  assert.match(warnings(), /16 MiB of calls .* are dropped\n.*reserve of 4 MiB/);
   const next = await relink({ settled: 20 });
   await until("the report of the drops", () => next.frames.some((frame) => frame[0] === "backlog" && frame[3] === 2));
   assert.deepEqual(await numbered(next), ["21 large", ...[22, 23, 24, 25].map((it) => `${it} sockets_disconnect`)]);
@@ -193,7 +193,7 @@ test("beyond the limit, a fenced node gets only removals with a number", async (
   socket.leave("deck");
   assert.equal((await sync(link)).filter(([kind]) => kind === "emit").length, 17);
   assert.deepEqual((await numbered(link)).slice(-2), ["16 large", "17 leave"]);
-  assert.match(warnings(), /^16 MiB of broadcasts .* no quorum.*$/);
+  assert.match(warnings(), /^16 MiB of calls .* no quorum.*$/);
   link.send(["settled", 0]);
   await sync(link);
   io.emit("again");
@@ -205,5 +205,5 @@ test("a stop after a lost link says that unsettled calls may be lost", async (t)
   io.emit("unsettled");
   breakLink();
   await io.close();
-  assert.match(warnings(), /ends before the cluster has confirmed .* may be lost/);
+  assert.match(warnings(), /may be lost, because this worker stops before the cluster has confirmed them/);
 });

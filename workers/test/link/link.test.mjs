@@ -270,7 +270,7 @@ test("a worker warns once if the same bytes wait for many checks, but not if its
     for (let count = 0; count < 50; count++) {
       link.queuedBytes += newBytes;
       link.unsentBytes += waitingBytes;
-      reports.check({ link, url: new URL("ws://node:6001") });
+      reports.check({ link, worker: { outbound: { dropped: 0 } }, url: new URL("ws://node:6001") });
     }
     return warnings.mock.calls.map((call) => call.arguments[0]);
   };

@@ -41,7 +41,7 @@ describe("the emits of a standby", { concurrency: 2 }, () => {
       await node.stop("SIGKILL");
       await quiet.until("a tick without a link", () => quiet.output.includes("passive", before));
       quiet.child.kill("SIGTERM");
-      await until("the warning", () => /has stopped, and \d+ queued/.test(quiet.output));
+      await until("the warning", () => /\d+ queued .* not the active worker/.test(quiet.output));
 
       const wrong = start("off");
       await within("the refusal", wrong.ended);

@@ -5,10 +5,10 @@ const { Adapter } = require("socket.io-adapter");
 const { debug } = require("../debug");
 const { PacketType } = require("../sockets/engine");
 const { flagBits, kindOfEmit, wholeMilliseconds } = require("../sockets/handle");
-const { Kind } = require("./kept-calls");
-const { behindGate, dropsLateEmit, gate } = require("../sockets/life-cycle");
+const { Kind } = require("./outbound");
+const { behindGate, gate, isOverdue } = require("../sockets/life-cycle");
 const { readMembers } = require("./members");
-const { encode, payloadBytes } = require("../link/payload");
+const { NO_ATTACHMENTS, encode, payloadBytes } = require("../link/payload");
 const { compareByName, prepareForRooms } = require("./room-index");
 const { roomName, roomNames, splitNames } = require("./rooms");
 const { takeNotes } = require("../data/saved-data");
@@ -128,7 +128,7 @@ class ClusterAdapter extends Adapter {
     const names = roomNames(rooms).filter((room) => room !== id);
     if (names.length === 0) return this.#index(id, rooms);
     const isPresent = (/** @type {string} */ room) => this.#roomsOf(id, [room]).has(room);
-    if (this.#dropsChange(id, () => !names.every(isPresent))) {
+    if (this.#dropsChange("join", id, () => !names.every(isPresent))) {
       if (this.sids.has(id)) this.#index(id, new Set([...rooms].filter(isPresent)));
       return;
     }
@@ -142,15 +142,15 @@ class ClusterAdapter extends Adapter {
     const name = roomName(room);
     // The cluster keeps this room. Applications leave it so that `adapter.rooms` lists only their own rooms.
     if (name === id) return super.del(id, id);
-    if (this.#dropsChange(id, () => Boolean(this.sids.get(id)?.has(name)))) return;
+    if (this.#dropsChange("leave", id, () => Boolean(this.sids.get(id)?.has(name)))) return;
     this.#sendChange(id, "leave", [name]);
     super.del(id, this.sids.get(id)?.has(room) ? room : name);
   }
 
-  /** @type {(id: string, isChange: () => boolean) => boolean} */
-  #dropsChange(id, isChange) {
+  /** @type {(effect: "join" | "leave", id: string, isChange: () => boolean) => boolean} */
+  #dropsChange(effect, id, isChange) {
     const handle = this.handles.get(id);
-    return gate(this.#worker, "rooms", handle, handle && isChange) === "drop";
+    return gate(this.#worker, effect, handle, handle && isChange) === "drop";
   }
 
   /**
@@ -172,7 +172,7 @@ class ClusterAdapter extends Adapter {
     if (!handle || handle.hasEnded || handle.connection.readyState !== "open") this.handles.delete(id);
     else {
       const names = roomNames(this.sids.get(id)).filter((room) => room !== id);
-      if (this.#dropsChange(id, () => names.length > 0)) return;
+      if (this.#dropsChange("leave", id, () => names.length > 0)) return;
       this.#sendChange(id, "leave", names);
     }
     super.delAll(id);
@@ -209,14 +209,13 @@ class ClusterAdapter extends Adapter {
   }
 
   /**
-   * @param {"send" | "hold"} decision of the gate
    * @param {string} target
    * @param {Packet} packet
    * @param {BroadcastOptions} options
    * @param {SocketHandle[] | undefined} own the recipients, if the emit is only for sockets of this worker
    * @param {Question} [question] gets the acks
    */
-  #emit(decision, target, packet, options, own, question) {
+  #emit(target, packet, options, own, question) {
     const { flags = {} } = options;
     const { engine, link, questions } = this.#worker;
     const payload = encode(packet.data);
@@ -226,7 +225,7 @@ class ClusterAdapter extends Adapter {
     const bits = flagBits(flags) | (own ? OWN_SOCKETS : 0);
     const ask = question && (link || !own) ? questions.ask(question, timeout) : 0;
     const frame = `${target},${json},${attachments.length},${bits},${ask},${timeout}]`;
-    if (!own) this.#worker.writeEffect(decision, kindOfEmit(bits, ask), frame, attachments);
+    if (!own) this.#worker.calls.send(frame, attachments, kindOfEmit(bits, ask));
     else if (link) link.write(frame, attachments);
     // The sockets of this worker end with its link, so their packets do not wait for the next one.
     else question?.end?.(false);
@@ -245,7 +244,7 @@ class ClusterAdapter extends Adapter {
   broadcast(packet, options) {
     /** @type {SocketHandle | undefined} */
     const sender = /** @type {any} */ (options.flags)?.[SENDER];
-    if (sender && dropsLateEmit(sender)) return;
+    if (sender && isOverdue(sender) && gate(this.#worker, "emit", sender) === "drop") return;
     if (sender) options = { ...options, rooms: new Set([sender.id]) };
     if (packet.id === undefined && !sender?.isInRecoveryCheck) return this.emitToClients(packet, options);
     // With `connectionStateRecovery`, `socket.emit` comes here, also when it wants an ack.
@@ -259,8 +258,7 @@ class ClusterAdapter extends Adapter {
    * @param {BroadcastOptions} options
    */
   emitToClients(packet, options, own = this.#localRecipients(options)) {
-    const decision = gate(this.#worker, "emit");
-    if (own?.length === 0 || decision === "drop") return;
+    if (own?.length === 0 || gate(this.#worker, "emit") === "drop") return;
     const target = this.#target("emit", options);
     const { link } = this.#worker;
     const step = link?.step;
@@ -269,7 +267,7 @@ class ClusterAdapter extends Adapter {
     if (options.flags?.volatile && isBusy) return;
     this.#lastTarget = target;
     this.#lastStep = step ?? -1;
-    this.#emit(decision, target, packet, options, own);
+    this.#emit(target, packet, options, own);
   }
 
   /** @type {Adapter["broadcastWithAck"]} */
@@ -300,9 +298,8 @@ class ClusterAdapter extends Adapter {
     const end = (/** @type {boolean} */ isComplete) => {
       if (isComplete) complete(answers);
     };
-    const decision = gate(this.#worker, "ack");
-    if (own?.length === 0 || decision === "drop") return end(true);
-    this.#emit(decision, this.#target("emit", options), packet, options, own, { answer, end });
+    if (own?.length === 0 || gate(this.#worker, "ask") === "drop") return end(true);
+    this.#emit(this.#target("emit", options), packet, options, own, { answer, end });
   }
 
   /** The namespace lists released sockets until the last handler has ended, but other workers already serve them. */
@@ -401,10 +398,9 @@ class ClusterAdapter extends Adapter {
    * @param {() => void} changeOwnSockets
    */
   #change(kind, options, argument, changeOwnSockets) {
+    const isJoin = kind === "sockets_join";
     const decision = Array.isArray(argument)
-      ? gate(this.#worker, "rooms", undefined, (handle) =>
-          this.#changes(handle, options, argument, kind === "sockets_join"),
-        )
+      ? gate(this.#worker, isJoin ? "join" : "leave", undefined, (it) => this.#changes(it, options, argument, isJoin))
       : gate(this.#worker, "disconnect");
     if (decision === "drop") return;
     const { local, session } = options.flags ?? {};
@@ -412,13 +408,13 @@ class ClusterAdapter extends Adapter {
     if (local || !session) behindGate(changeOwnSockets);
     if (local) return;
     const frame = `${this.#target(kind, options)},${JSON.stringify(argument)}]`;
-    this.#worker.writeEffect(decision, kind === "sockets_join" ? Kind.EFFECT : Kind.REMOVAL, frame);
+    this.#worker.calls.send(frame, NO_ATTACHMENTS, isJoin ? Kind.EFFECT : Kind.REMOVAL);
   }
 
   /** @type {Adapter["serverSideEmit"]} */
   serverSideEmit(args) {
     const callback = typeof args.at(-1) === "function" ? args.pop() : undefined;
-    if (callback || gate(this.#worker, "server event") === "send")
+    if (callback || gate(this.#worker, "server event") !== "drop")
       this.#worker.serverEvents.emit(this.nsp.name, args, callback);
   }
 }

@@ -23,7 +23,7 @@ function answer({ dispatcher: { link }, q }, refusal) {
 class Presence {
   /** @type {Handler | undefined} */
   #handler;
-  /** @type {import("../link/link").Welcome | undefined} of the last link */
+  /** @type {import("../link/frames").Welcome | undefined} of the last link */
   #welcome;
   /** @type {Batch | undefined} the newest one that has come while the handler runs */
   #waiting;
@@ -36,7 +36,7 @@ class Presence {
     this.#checkNode();
   }
 
-  /** @param {import("../link/link").Welcome} welcome */
+  /** @param {import("../link/frames").Welcome} welcome */
   linked(welcome) {
     this.#welcome = welcome;
     this.#checkNode();

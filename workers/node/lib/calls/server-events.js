@@ -1,6 +1,7 @@
 // Sends `serverSideEmit` to the other workers, and collects their answers. An event is never sent twice.
 "use strict";
 
+const { Kind } = require("./outbound");
 const { ATTEMPT_MS, failure } = require("./questions");
 const { clearTimeout, setTimeout } = require("../timers");
 const { warn } = require("../warnings");
@@ -32,7 +33,7 @@ class ServerEvents {
    * @param {(error: Error | null, answers: unknown[]) => void} [callback]
    */
   emit(namespace, args, callback) {
-    if (!callback) return void this.#worker.write(JSON.stringify(["server_emit", namespace, args, 0]));
+    if (!callback) return void this.#send(JSON.stringify(["server_emit", namespace, args, 0]));
     const others = this.#worker.workerCount - 1;
     let areAllReachable = false;
     const probe = setTimeout(() => {
@@ -78,9 +79,10 @@ class ServerEvents {
       link?.watchTransfers(),
     );
     if (isStopped && !link) this.#worker.warnOfLostCall();
-    if ((isStopped && !link) || !this.#worker.write(`${head},${ask}]`))
-      process.nextTick(() => questions.end(ask, false));
+    if ((isStopped && !link) || !this.#send(`${head},${ask}]`)) process.nextTick(() => questions.end(ask, false));
   }
+
+  #send = (/** @type {string} */ frame) => this.#worker.calls.send(frame, [], Kind.SERVER_EVENT);
 
   /**
    * Makes `serverSideEmitWithAck` resolve in an outage, with the answers that have come and `partial`.

@@ -1,6 +1,7 @@
 // The calls of a server that has not started, as in a job: sends them to the HTTP API, or fails the exit.
 "use strict";
 
+const { Kind } = require("../calls/outbound");
 const { role, variable } = require("../options");
 const { PushClient } = require("./push-client");
 const { PushQueue } = require("./push-queue");
@@ -15,6 +16,8 @@ const LAST_ANSWER_MS = 500;
 const VOLATILE = 1;
 const CHANGES = { sockets_join: "join", sockets_leave: "leave", sockets_disconnect: "disconnect" };
 
+const JOB_EMITS =
+  "A broadcast reaches nobody, because FLOTILLA_ROLE is job. A job emits with @flotilla/socket.io/emitter";
 const NO_PUSH_FIX = "In a job, set FLOTILLA_PUSH_URL, or use @flotilla/socket.io/emitter. Otherwise, await io.start()";
 const NO_START_FIX = "Await io.start() before the calls. In a job, use @flotilla/socket.io/emitter";
 const NEEDS_LINK_FIX = "Acks, fetchSockets() and serverSideEmit() need a worker, so await io.start() before them";
@@ -56,6 +59,8 @@ class JobCalls {
   #push;
   #unconfirmed = 0;
   #dropped = 0;
+  /** The calls that the HTTP API has not taken. They are older than all held calls. */
+  #returned = 0;
   #mayHaveLostCall = false;
   /** @type {string | undefined} why the last call has not reached the HTTP API */
   #failure;
@@ -78,12 +83,32 @@ class JobCalls {
     return variable("FLOTILLA_PUSH_URL") !== undefined;
   }
 
+  /** @type {(frame: string, attachments: readonly Buffer[], kind: number) => boolean} Takes each call that has no link. */
+  send(frame, attachments, kind) {
+    const worker = this.#worker;
+    if (kind !== Kind.SERVER_EVENT) {
+      // A kept adapter has its own channel, which can separate the two servers.
+      if (!worker.options.keepsAdapter && !worker.allowsUse("calls")) return false;
+      const takeBack = () => {
+        if (worker.link) worker.outbound.send(frame, attachments, kind);
+        else if (!worker.outbound.hold(frame, attachments, kind, this.#returned++)) this.#dropped += 1;
+      };
+      if (this.#post([frame, attachments], takeBack)) return true;
+    }
+    if (role() === "job") warnOnce("job", JOB_EMITS);
+    else if (worker.isStopped) worker.warnOfLostCall();
+    const isHeld = role() !== "job" && worker.outbound.send(frame, attachments, kind);
+    if (!isHeld) this.#dropped += 1;
+    if (!isHeld || !worker.isStopped) this.noteWaiting();
+    return isHeld;
+  }
+
   /**
    * @param {Frame} frame a broadcast, or a change of a target
    * @param {() => void} keep called if the frame has certainly had no effect, so that a link may still send it
    * @returns {boolean} false if the HTTP API does not take this frame
    */
-  send(frame, keep) {
+  #post(frame, keep) {
     const call = this.isSending && callOf(frame);
     if (!call) return false;
     /** @param {any} error */
@@ -122,11 +147,6 @@ class JobCalls {
     watched.add(this);
   }
 
-  noteDropped() {
-    this.#dropped += 1;
-    this.noteWaiting();
-  }
-
   /** Resolves when each call has an outcome. After a start, a request that hangs must not delay the handover. */
   async flush() {
     if (!this.#hasStarted) await this.#push?.queue.flush();
@@ -146,7 +166,8 @@ class JobCalls {
   }
 
   reportAtExit() {
-    const count = this.#unconfirmed + (this.#hasStarted ? 0 : this.#dropped + this.#worker.queuedCalls);
+    const { fetches, outbound } = this.#worker;
+    const count = this.#unconfirmed + (this.#hasStarted ? 0 : this.#dropped + outbound.heldCalls + fetches.size);
     if (!this.#hasStarted && (count > 0 || this.#mayHaveLostCall)) process.exitCode ||= 1;
     if (count === 0) return;
     const subject = `${count} ${count === 1 ? "call" : "calls"} of a Socket.IO server that has not started`;

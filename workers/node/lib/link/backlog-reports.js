@@ -11,8 +11,6 @@ const CHECKS_UNTIL_WARNING = 20;
 const WARNING_INTERVAL_MS = 60_000;
 
 class BacklogReports {
-  /** The frames that were dropped since the last report. */
-  dropped = 0;
   /** @type {{ at: number, queuedBytes: number }[]} the checks whose bytes are not all sent, the oldest first */
   #checks = [];
   #hasReportedBytes = false;
@@ -26,7 +24,7 @@ class BacklogReports {
   }
 
   /** @param {import("../sockets/dispatcher").Dispatcher} dispatcher */
-  check({ link, url }) {
+  check({ link, url, worker: { outbound } }) {
     if (!link.isOpen) return;
     const now = performance.now();
     const { queuedBytes, unsentBytes } = link;
@@ -41,10 +39,10 @@ class BacklogReports {
           "Acks wait behind them. Emit less, or add nodes or bandwidth",
       );
     }
-    const hasNews = isPiling || this.#hasReportedBytes || this.dropped > 0;
+    const hasNews = isPiling || this.#hasReportedBytes || outbound.dropped > 0;
     if (!hasNews || now - this.#reportedAt < REPORT_INTERVAL_MS) return;
-    link.send("backlog", unsentBytes, ageMs, this.dropped);
-    this.dropped = 0;
+    link.send("backlog", unsentBytes, ageMs, outbound.dropped);
+    outbound.dropped = 0;
     this.#hasReportedBytes = isPiling;
     this.#reportedAt = now;
   }

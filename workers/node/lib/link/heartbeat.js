@@ -26,7 +26,7 @@ class Heartbeat {
   #timer;
 
   /**
-   * @param {import("./link").Limits} limits
+   * @param {import("./frames").Limits} limits
    * @param {() => void} tick called after each interval
    */
   constructor({ heartbeat_ms, timeout_ms, silence_ms = Infinity }, tick) {

@@ -19,11 +19,10 @@ const { warn } = require("../warnings");
 const { NO_LISTENER } = require("./websocket");
 
 /** @import { WebSocketClient } from "./websocket" */
+/** @import { NodeFrame, Welcome, WorkerFrame } from "./frames" */
 /**
- * @typedef {{ heartbeat_ms: number, timeout_ms: number, silence_ms?: number, max_message_bytes: number, max_data_bytes: number }} Limits
- * @typedef {Limits & { node: string, link: string, settled: number, incarnation?: string | null, arrival?: string, port: number, tls: boolean, path: string, proxy_secret: string, settings: Record<string, unknown>, placement?: string | null, takeover?: "restart" | "warn" | null, presence?: boolean }} Welcome
  * @typedef {import("./websocket").Failure} Failure
- * @typedef {{ receive(frame: any[]): void, receiveSettings(offer: any): void, isUrgent(frame: any[]): boolean, dropBacklog(backlog: any[][]): void, finishFrames(): void, finishMessage(): void, noteDropped(): void, checkSilence(): void }} Receiver
+ * @typedef {{ receive(frame: NodeFrame): void, receiveSettings(offer: any): void, isUrgent(frame: NodeFrame): boolean, dropBacklog(backlog: NodeFrame[]): void, finishMessage(): void, noteDropped(): void, checkSilence(): void }} Receiver
  */
 
 const CLOSE_TIMEOUT_MS = 5000;
@@ -43,7 +42,7 @@ const KERNEL_BYTES = 64 * 1024;
 const MAX_JOINED_LENGTH = 2048;
 const RESOLVED = Promise.resolve();
 const NO_MESSAGE = [0];
-/** Replaces a frame that must only count for `done`. */
+/** @type {NodeFrame} replaces a frame that must only count for `done` */
 const IGNORED = ["ignored"];
 
 /**
@@ -59,6 +58,8 @@ function frameBytes(frame, attachments) {
 class Link {
   /** Changes with each frame read and each flush. Two writes in the same step follow each other at once. */
   step = 0;
+  /** The last step whose calls were immediate effects. */
+  immediateStep = -1;
   /** When the last message was read, or the last slice of a backlog began, by `performance.now()`. */
   readAt = 0;
   /** See `linger`. */
@@ -85,7 +86,7 @@ class Link {
   #message = NO_MESSAGE;
   /** @type {Buffer[]} */
   #messageAttachments = [];
-  /** @type {any[][]} */
+  /** @type {NodeFrame[]} */
   #inbox = [];
   #position = 0;
   #handled = 0;
@@ -163,8 +164,8 @@ class Link {
   }
 
   /**
-   * @param {any[]} frame of the previous WebSocket
-   * @returns {any[]} the frame to handle
+   * @param {NodeFrame} frame of the previous WebSocket
+   * @returns {NodeFrame} the frame to handle
    */
   #filterPrevious(frame) {
     if (frame[0] === "moved") {
@@ -178,6 +179,14 @@ class Link {
 
   get isOpen() {
     return this.#ws.isOpen;
+  }
+
+  /**
+   * Whether a call is an immediate effect now. The next worker would repeat it, because it shares a message with the
+   * `done` of its frame. This includes the frame's ticks and settled promises, in which frameworks run their handlers.
+   */
+  get isImmediate() {
+    return this.immediateStep === this.step;
   }
 
   get hasLease() {
@@ -310,7 +319,8 @@ class Link {
 
   #handleInTick = () => nextTick(this.#handleNext);
   #finishInTick = () => nextTick(this.#finishFrames);
-  #finishFrames = () => this.#receiver.finishFrames();
+  /** Runs behind the ticks and settled promises of the last frame. Timers and I/O can still add to the message. */
+  #finishFrames = () => (this.immediateStep = -1);
 
   #beginSlice() {
     this.#isSliceScheduled = false;
@@ -348,14 +358,14 @@ class Link {
     if (this.#handled === 0) this.flush();
   }
 
-  /** @param {unknown[]} frame */
+  /** @param {WorkerFrame} frame */
   send(...frame) {
     this.write(JSON.stringify(frame));
   }
 
   /**
    * @param {string} frame as JSON text
-   * @param {number} [number] of a kept call
+   * @param {number} [number] the sequence number of a call
    * @returns {number} the bytes that were written, or 0 if the frame is too large
    */
   write(frame, attachments = NO_ATTACHMENTS, number = 0) {

@@ -5,7 +5,7 @@ const { Dialer, NOT_NEEDED, urlsAfter } = require("./dialer");
 const { clearInterval, delay, setInterval } = require("../timers");
 const { NO_LISTENER } = require("./websocket");
 
-/** @import { Welcome } from "./link" */
+/** @import { Welcome } from "./frames" */
 /** @import { WebSocketClient } from "./websocket" */
 
 /** A single URL can be that of a balancer, which chooses a node for each attempt. */

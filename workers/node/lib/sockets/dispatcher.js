@@ -23,6 +23,8 @@ const { ACTIVE_EVENT } = require("../standby/standby");
 const { clearInterval, delay, nextTick, performance, setImmediate, setInterval, setTimeout } = require("../timers");
 const { warn, warnNow } = require("../warnings");
 
+/** @import { FrameOf, NodeFrame, SocketFrame } from "../link/frames" */
+
 /** The sweep takes at most `SWEEP_MS` of each interval: under one percent of the time. */
 const SWEEP_INTERVAL_MS = 250;
 const SWEEP_MS = 2;
@@ -42,7 +44,7 @@ const CUT_OBSERVABLE =
   "A handover has cut an Observable of NestJS, whose further values are lost. " +
   "Emit the values in an async handler, and set FLOTILLA_WORKER_DRAIN_TIMEOUT above its length";
 
-/** @type {Record<string, (handle: SocketHandle, frame: any[]) => void>} */
+/** @type {{ [K in SocketFrame[0]]: (handle: SocketHandle, frame: FrameOf<K>) => void }} */
 const SOCKET_FRAMES = {
   event: (handle, frame) => handle.receive(frame[2], frame[4]),
   connected: (handle) => handle.open(),
@@ -59,6 +61,9 @@ const SOCKET_FRAMES = {
   outbox: (handle, [, , mark, packets, bytes, isOpen]) =>
     isOpen && handle.connection.backpressure?.report(handle, mark, { packets, bytes }),
 };
+
+/** @param {NodeFrame} frame @returns {frame is SocketFrame} */
+const isForSocket = (frame) => frame[0] in SOCKET_FRAMES;
 
 /** These never wait: the code after an `await` must see the result of its change. */
 const STATE_FRAMES = new Set(["room", "rooms", "session", "outbox"]);
@@ -130,11 +135,10 @@ class Dispatcher {
   refusal;
   /** @type {string | null} */
   placement = null;
-  /** By the last frame `lease` or `connect`. */
-  #isChosen = false;
+  /** Whether the sockets of this link have ended in this worker. */
+  hasLetGo = false;
   #maxMessageBytes = 0;
   #isSeamless;
-  #hasLetGo = false;
   #isNodeStopping = false;
   /** @type {Map<number, Connection>} */
   #connections = new Map();
@@ -143,8 +147,7 @@ class Dispatcher {
   /** @type {Connection | undefined} see `runningConnection` */
   #running;
   #runningStep = -1;
-  /** Steps of the link: see `isImmediate`, and that of the last held frame. */
-  #immediateStep = -1;
+  /** The step of the link in which the last held frame ran. */
   #heldStep = -1;
   /** @type {Promise<void> | undefined} */
   #handover;
@@ -200,7 +203,7 @@ class Dispatcher {
       ...abilities,
       namespaces,
       parser_limits: parserLimits(worker.givenOptions.parser),
-      calls: worker.keptCalls.nextHello(),
+      calls: worker.outbound.nextHello(),
       age_ms: worker.takeover.age,
     };
     const checks = worker.settingsCheck.isDue && { checks_settings: true };
@@ -221,11 +224,6 @@ class Dispatcher {
     return { server: this.worker.server.httpServer, address: this.link.localAddress };
   }
 
-  /** With the placement "single". A connection can come before the lease that says so. */
-  get isActive() {
-    return !this.#hasLetGo && (this.#isChosen || this.#connections.size > 0);
-  }
-
   /** The connection whose handler is running, unless that handler has waited for something else than rooms. */
   get runningConnection() {
     return this.#runningStep === this.link.step ? this.#running : undefined;
@@ -237,31 +235,18 @@ class Dispatcher {
     this.#runningStep = this.link.step;
   }
 
-  /**
-   * Whether a call is an immediate effect now. The next worker would repeat it, because it shares a message with the
-   * `done` of its frame. This includes the frame's ticks and settled promises, in which frameworks run their handlers.
-   */
-  get isImmediate() {
-    return this.#immediateStep === this.link.step;
-  }
-
-  /** Called behind the ticks and settled promises of the last frame. Timers and I/O can still add to the message. */
-  finishFrames() {
-    this.#immediateStep = -1;
-  }
-
-  /** @param {any[]} frame */
+  /** @param {NodeFrame} frame */
   receive(frame) {
     if (!this.link.isOpen && this.#skipsAfterClose(frame)) return;
     const { step } = this.link;
-    if (this.#isSeamless && REPEATED_FRAMES.has(frame[0])) this.#immediateStep = step;
+    if (this.#isSeamless && REPEATED_FRAMES.has(frame[0])) this.link.immediateStep = step;
     if (frame[0] === "connect") this.#receiveConnect(new Connect(frame));
     else this.#receiveOther(frame);
     // The promises of a held frame in the previous tick have not run yet, and no worker would repeat their calls.
-    if (this.#heldStep === step - 1) this.#immediateStep = -1;
+    if (this.#heldStep === step - 1) this.link.immediateStep = -1;
   }
 
-  /** @param {any[]} frame */
+  /** @param {NodeFrame} frame */
   #receiveOther(frame) {
     const connection = this.#connectionOf(frame);
     if (frame[0] === "event") this.adoptions.holdFrames(this.handles.get(frame[1]));
@@ -275,7 +260,7 @@ class Dispatcher {
   /**
    * Frames can arrive in one read with the close of their link. The next worker gets them again, and the broadcasts
    * of their handlers would also wait for this worker's next link.
-   * @param {any[]} frame
+   * @param {NodeFrame} frame
    */
   #skipsAfterClose(frame) {
     if (!this.#isSeamless) return false;
@@ -300,7 +285,7 @@ class Dispatcher {
 
   /**
    * Whether a frame overtakes a backlog: it runs no handler, and a node, a standby or a client must not wait for long.
-   * @param {any[]} frame
+   * @param {NodeFrame} frame
    */
   isUrgent(frame) {
     const [kind, , args] = frame;
@@ -311,7 +296,7 @@ class Dispatcher {
   /**
    * Drops the frames that still wait when the link has failed. Each client's node gives its events to the next worker.
    * But the node of this link may be dead, and then the events of its own clients are lost.
-   * @param {any[][]} backlog
+   * @param {NodeFrame[]} backlog
    */
   dropBacklog(backlog) {
     for (const frame of backlog) if (frame[0] === "resumed") this.receive(frame);
@@ -320,35 +305,34 @@ class Dispatcher {
   }
 
   /**
-   * @param {any[]} frame
+   * @param {NodeFrame} frame
    * @returns {Connection | undefined} the connection in whose order the frame must be handled
    */
-  #connectionOf([kind, number]) {
-    if (kind === "closed" || kind === "upgraded") return this.#connections.get(number);
-    if (!SOCKET_FRAMES[kind]) return undefined;
-    const handle = this.handles.get(number);
-    if (!handle) return this.#heldSockets.get(number);
-    return STATE_FRAMES.has(kind) ? undefined : handle.connection;
+  #connectionOf(frame) {
+    if (frame[0] === "closed" || frame[0] === "upgraded") return this.#connections.get(frame[1]);
+    if (!isForSocket(frame)) return undefined;
+    const handle = this.handles.get(frame[1]);
+    if (!handle) return this.#heldSockets.get(frame[1]);
+    return STATE_FRAMES.has(frame[0]) ? undefined : handle.connection;
   }
 
   /**
-   * @param {any[]} frame
+   * @param {NodeFrame} frame
    * @param {Connection | undefined} connection
    */
   #handle(frame, connection) {
     this.noteRunning(connection);
-    const forSocket = SOCKET_FRAMES[frame[0]];
-    if (!forSocket) return this.#otherFrames[frame[0]]?.(frame);
+    if (!isForSocket(frame)) return this.#otherFrames[frame[0]]?.(/** @type {never} */ (frame));
     const handle = this.handles.get(frame[1]);
-    if (handle) forSocket(handle, frame);
+    if (handle) SOCKET_FRAMES[frame[0]](handle, /** @type {never} */ (frame));
     else if (frame[0] === "event") reportDropped(this, frame[1], "socket_ended", frame[2][0]);
   }
 
   noteDropped() {
-    this.worker.backlogReports.dropped += 1;
+    this.worker.outbound.dropped += 1;
   }
 
-  /** @param {import("../link/link").Welcome} welcome of the first node, or of the node to which the link has moved */
+  /** @param {import("../link/frames").Welcome} welcome of the first node, or of the node to which the link has moved */
   #configure(welcome) {
     this.linkId = welcome.link;
     this.#incarnation = welcome.incarnation;
@@ -409,22 +393,21 @@ class Dispatcher {
     }
   }
 
-  /** @type {Record<string, (frame: any[]) => void>} */
+  /** @type {{ [K in NodeFrame[0]]?: (frame: FrameOf<K>) => void }} */
   #otherFrames = {
     welcome: ([, welcome]) => {
       this.state = "serving";
       this.#sweeps ??= setInterval(() => this.#sweep(), SWEEP_INTERVAL_MS).unref();
       this.#configure(welcome);
-      this.worker.linked(this.url, welcome);
+      this.worker.linked(this.url, welcome, this.link);
     },
     lease: ([, , isActive]) => {
-      this.#isChosen = isActive === true;
-      if (this.stoppedAt === 0) this.worker.noteRole();
+      if (!this.hasReleased) this.worker.outbound.changeRole(isActive ? "activate" : "stand by");
       this.worker.standby.leased();
     },
-    settled: ([, number]) => this.worker.keptCalls.settle(number),
+    settled: ([, number]) => this.worker.outbound.acknowledge(number),
     fenced: () => {
-      this.worker.keptCalls.isFenced = true;
+      this.worker.outbound.fence();
       this.link.noteFenced();
       this.#checkDeath();
     },
@@ -466,7 +449,7 @@ class Dispatcher {
     released: () => (this.state = "released"),
   };
 
-  /** @param {any[]} frame */
+  /** @param {FrameOf<"namespace">} frame */
   #checkNamespace([, q, name, auth]) {
     const { server } = this.worker;
     if (server._nsps.has(name)) return this.link.send("verdict", q, null);
@@ -503,17 +486,15 @@ class Dispatcher {
     const connection = this.#connections.get(c) ?? new Connection(engine, this, c, details, isNew);
     this.#connections.set(c, connection);
     this.noteRunning(connection);
-    if (!this.#isChosen && this.isActive) {
-      this.#isChosen = true;
-      this.worker.noteRole();
-    }
+    // A connection can come before the lease that makes this worker active.
+    if (!this.hasReleased) this.worker.outbound.changeRole("activate");
     const handle = new SocketHandle(this, connection, connect);
     if (!isNew) this.adoptions.begin(handle);
     if (mustReconnect || (connection.readyState !== "open" && origin !== Origin.NEW)) handle.reconnect();
     else connection.connect(handle, { ...this.worker.revive(PacketType.CONNECT, auth) });
   }
 
-  /** @param {any[]} frame */
+  /** @param {FrameOf<"server_event">} frame */
   #serverEvent([, name, args, q]) {
     const isWrapped = args[0] === PAST_ADAPTER_EVENT;
     const namespace = this.worker.server._nsps.get(name);
@@ -652,12 +633,11 @@ class Dispatcher {
       timeLeft -= performance.now() - drainedAt;
     }
     this.link.flush();
-    const { standby, standbyEmits, takeover } = this.worker;
-    const wasActive = standbyEmits.holdsKey || this.#isChosen;
-    standbyEmits.noteRelease();
+    const { outbound, standby, takeover } = this.worker;
+    outbound.changeRole("release");
     this.hasReleased = true;
     await this.#ask("release", "released");
-    if (wasActive && this.worker.isStopped && /** @type {string} */ (this.state) === "released") takeover.noteRelease();
+    if (!this.worker.isStopped || /** @type {string} */ (this.state) !== "released") outbound.changeRole("reset");
     await this.#until(isQuiet, timeLeft - RELEASE_WAIT_MS);
     // No shutdown code of a process with old data waits for its requests.
     const patience = takeover.mayHaveOldData ? Math.max(drainTimeout, PASS_ON_WAIT_MS) : PASS_ON_WAIT_MS;
@@ -736,6 +716,7 @@ class Dispatcher {
   /** Cleans up when the link closes or lingers. If the link broke, the clients of its node count as disconnected. */
   async end() {
     clearInterval(this.#sweeps);
+    if (this.state !== "released") this.worker.outbound.failLink();
     const skipped = this.#skippedEvents;
     if (skipped > 0)
       warn(
@@ -759,7 +740,7 @@ class Dispatcher {
 
   /** @param {(connection: Connection) => boolean} livesOn whether another worker takes the connection over */
   #endConnections(livesOn) {
-    this.#hasLetGo = true;
+    this.hasLetGo = true;
     const guard = guarded(!this.worker.isStopped);
     for (const [c, connection] of this.#connections) {
       const isHandedOver = livesOn(connection);

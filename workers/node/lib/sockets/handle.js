@@ -6,8 +6,8 @@ const { keepContext } = require("../link/async-context");
 const { debug } = require("../debug");
 const { CONNECT_EVENT, observeException, reportDropped } = require("./dropped-events");
 const { PacketType } = require("./engine");
-const { Kind } = require("../calls/kept-calls");
-const { Cause, Origin, Phase, dropsLateEmit, end, enter, gate } = require("./life-cycle");
+const { Kind } = require("../calls/outbound");
+const { Cause, Origin, Phase, end, enter, gate } = require("./life-cycle");
 const { NO_ATTACHMENTS, encode, payloadBytes } = require("../link/payload");
 const { PendingAcks } = require("./pending-acks");
 const { SavedData, takeNotes } = require("../data/saved-data");
@@ -121,10 +121,9 @@ class SocketHandle {
 
   /**
    * Sends a frame about this socket, unless the link no longer reaches it.
-   * @param {string} kind
-   * @param {unknown[]} fields
+   * @param {import("../link/frames").SocketCall} call
    */
-  send(kind, ...fields) {
+  send(...[kind, ...fields]) {
     if (!this.hasEnded || (this.cause === Cause.HANDED_OVER && this.link.isLingering))
       this.#write(JSON.stringify([kind, this.number, ...fields]), NO_ATTACHMENTS, KINDS[kind]);
   }
@@ -138,7 +137,7 @@ class SocketHandle {
   #write(frame, attachments, kind = Kind.TRANSIENT) {
     const isConnected = this.wasServed || this.phase === Phase.OPEN || this.phase === Phase.RESUMING;
     if (kind === Kind.TRANSIENT || !isConnected) return this.link.write(frame, attachments) > 0;
-    return this.worker.writeForSocket(this, frame, attachments, kind);
+    return this.worker.outbound.send(frame, attachments, kind, this);
   }
 
   /**
@@ -255,8 +254,7 @@ class SocketHandle {
   write(packet, flags) {
     if (packet.type === PacketType.DISCONNECT) return this.disconnect(false);
     if (packet.type !== PacketType.EVENT && packet.type !== PacketType.ACK) return;
-    if (gate(this.worker, packet.id === undefined ? "emit" : "ack", this) === "drop") return;
-    if (packet.type === PacketType.EVENT && this.hasEnded && dropsLateEmit(this)) return;
+    if (gate(this.worker, packet.id === undefined ? "emit" : "ask", this) === "drop") return;
     const { connection, link } = this;
     // Socket.IO drops a volatile packet while it is writing the previous packet.
     if (flags.volatile && connection.writtenAt === link.step) return;

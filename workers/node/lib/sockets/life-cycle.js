@@ -1,4 +1,4 @@
-// The life of a socket in this worker: its phases, its endings, and the gate that sends, holds or drops each effect.
+// The life of a socket in this worker: its phases, its endings, and the facts that `calls/rules.js` needs about a call.
 "use strict";
 
 const { AsyncLocalStorage } = require("node:async_hooks");
@@ -7,6 +7,7 @@ const { atMost, performance } = require("../timers");
 const { warnNow, warnOnce } = require("../warnings");
 
 /** @import { SocketHandle } from "./handle" */
+/** @import { Effect, Target } from "../calls/rules" */
 
 /** A socket passes these in rising order. */
 const Phase = {
@@ -24,12 +25,16 @@ const Origin = { NEW: 0, UNSERVED: 1, RECOVERED: 2, TAKEN_OVER: 3 };
 /** A client that recovers has replaced its old socket. If a client outlives the link, its socket is handed over. */
 const Cause = { REFUSED: 0, DISCONNECTED: 1, REPLACED: 2, HANDED_OVER: 3, LINK_LOST: 4 };
 
-/** @typedef {"emit" | "ack" | "rooms" | "session" | "disconnect" | "server event"} Effect "ack" includes an emit that wants one */
-
 /** A `disconnect` handler that takes longer counts as ended. */
 const MAX_HANDLER_MS = 60_000;
 /** How long a socket that returns to this worker waits for those handlers. Its client's events wait, too. */
 const RETURN_WAIT_MS = 5000;
+const LATE_EMIT =
+  "This stopped worker still emits on a socket that it has handed over, and FLOTILLA_WORKER_DRAIN_TIMEOUT has passed. Such emits are dropped. " +
+  "A stop runs no disconnect handler, so clear the socket's timers at SIGTERM, or call process.exit() after `await io.close()`. " +
+  "For an emit that must arrive, use io.to(socket.id)";
+const HANDED_OVER =
+  "A call on a socket was dropped, because the socket was handed over. To reach it, use io.to(socket.id)";
 const LATE_CHANGE =
   "After a seamless handover, the second run of middleware or a connection handler seems to have called socketsJoin or socketsLeave " +
   "for other sockets after a wait. That can restore what your backend has removed. Skip the call if socket.recovered is true";
@@ -50,56 +55,38 @@ let immediateCaller;
  * @param {Effect} effect
  * @param {SocketHandle} [target] nothing for a call to many sockets
  * @param {(handle: SocketHandle) => boolean | undefined} [changes] for writes; `undefined` if it does not select that socket
- * @returns {"send" | "hold" | "drop"}
  */
 function gate(worker, effect, target, changes) {
   const run = callers.size > 0 ? context.getStore() : undefined;
-  const caller = run && run.phase === run.handle.phase ? run.handle : undefined;
-  // The client of a `disconnect` handler is still connected after a handover, so nobody may hear that it has left.
-  const isHandingOver = caller?.cause === Cause.HANDED_OVER && effect !== "ack";
-  if (isHandingOver || (changes && !hasPassedGate && isRepeated(effect, caller, target, changes))) {
-    debug("dropping the effect %s of a %s", effect, isHandingOver ? "disconnect handler at a handover" : "second run");
-    return "drop";
-  }
-  if (target?.cause === Cause.HANDED_OVER && target.wasServed)
-    return reachesHandedOver(target, effect) ? "send" : "drop";
-  if (target) return target.hasEnded && (effect === "emit" || effect === "ack") ? "drop" : "send";
-  if (effect === "server event") return "send";
-  if (worker.standbyEmits.isMuted) return "drop";
-  return worker.standbyEmits.mustWait ? "hold" : "send";
+  const handle = run && run.phase === run.handle.phase ? run.handle : undefined;
+  const isStale = handle?.cause === Cause.HANDED_OVER;
+  const isSecond = !isStale && changes && !hasPassedGate && isRepeated(effect, handle, target, changes);
+  const caller = isStale ? "stale disconnect" : isSecond ? "second run" : "other";
+  const state = target ? stateOf(target, effect) : "cluster";
+  const decision = worker.outbound.decide(effect, caller, state);
+  if (decision !== "drop") return decision;
+  debug("dropping the effect %s, with the caller %s and the target %s", effect, caller, state);
+  if (caller !== "other" || target?.cause !== Cause.HANDED_OVER || !target.wasServed) return decision;
+  if (state === "overdue" && effect === "emit") warnNow("late emit", LATE_EMIT);
+  else if (worker.isStopped && (!worker.link || state === "key moved")) worker.warnOfLostCall();
+  else warnNow("handed over", HANDED_OVER);
+  return decision;
 }
 
-/**
- * A job or a stream can still hold a socket that another worker has by now. Only a lingering link reaches that socket.
- * @param {SocketHandle} handle
- * @param {Effect} effect
- */
-function reachesHandedOver({ dispatcher, link, worker }, effect) {
-  // Shutdown code disconnects its own sockets, which must not undo their handover.
-  if (link.isLingering && link.isOpen && !dispatcher.placement && effect !== "disconnect") return true;
-  if (worker.isStopped && (!worker.link || dispatcher.placement)) worker.warnOfLostCall();
-  else
-    warnNow(
-      "handed over",
-      "A call on a socket was dropped, because the socket was handed over. To reach it, use io.to(socket.id)",
-    );
-  return false;
+/** @type {(handle: SocketHandle, effect: Effect) => Target} */
+function stateOf(handle, effect) {
+  if (!handle.hasEnded) return "connected";
+  if (handle.cause !== Cause.HANDED_OVER || !handle.wasServed)
+    return effect === "emit" || effect === "ask" ? "ended" : "connected";
+  if (handle.dispatcher.placement) return "key moved";
+  if (!handle.link.isLingering || !handle.link.isOpen) return "ended";
+  return isOverdue(handle) ? "overdue" : "released";
 }
 
-/**
- * Whether an emit on a socket of a stopped worker is dropped. Its timers would double the messages of the next worker.
- * @param {SocketHandle} handle
- */
-function dropsLateEmit({ cause, dispatcher, link, worker }) {
+/** @param {SocketHandle} handle */
+function isOverdue({ cause, dispatcher, link, worker }) {
   const isHeard = cause === Cause.HANDED_OVER && link.isLingering && link === worker.link;
-  if (!isHeard || performance.now() < dispatcher.stoppedAt + worker.options.drainTimeout) return false;
-  warnNow(
-    "late emit",
-    "This stopped worker still emits on a socket that it has handed over, and FLOTILLA_WORKER_DRAIN_TIMEOUT has passed. Such emits are dropped. " +
-      "A stop runs no disconnect handler, so clear the socket's timers at SIGTERM, or call process.exit() after `await io.close()`. " +
-      "For an emit that must arrive, use io.to(socket.id)",
-  );
-  return true;
+  return isHeard && performance.now() >= dispatcher.stoppedAt + worker.options.drainTimeout;
 }
 
 /** @param {SocketHandle} handle */
@@ -124,9 +111,10 @@ function isRepeated(effect, caller, target, changes) {
   // Other code cannot find a socket that is in the middleware.
   if (caller === handle || !handle.socket.connected) return true;
   if (isChange) {
+    const part = effect === "session" ? effect : "rooms";
     warnOnce(
-      `second run: ${effect}`,
-      `After a seamless handover, code outside the awaited connection handler has changed the ${effect} of a socket. That can restore what your backend has removed. ` +
+      `second run: ${part}`,
+      `After a seamless handover, code outside the awaited connection handler has changed the ${part} of a socket. That can restore what your backend has removed. ` +
         "If the write comes from a callback of the connection handler, use await there, or skip the write if socket.recovered is true",
     );
   }
@@ -221,4 +209,4 @@ function unfinishedDisconnect(id) {
   return ended && atMost(RETURN_WAIT_MS, ended);
 }
 
-module.exports = { Cause, Origin, Phase, behindGate, dropsLateEmit, end, enter, gate, runFor, unfinishedDisconnect };
+module.exports = { Cause, Origin, Phase, behindGate, end, enter, gate, isOverdue, runFor, unfinishedDisconnect };

@@ -108,12 +108,12 @@ class Socket extends RenamableSocket {
     }
     // The `_cleanup` of Socket.IO 4.6.0 leaves it there.
     this.nsp.sockets.delete(handle.id);
-    for (const kind of ["join", "leave"]) {
+    for (const kind of /** @type {const} */ (["join", "leave"])) {
       this[kind] = (/** @type {unknown} */ rooms) => {
         // The same client can be back on the next link.
         if (kind === "leave" && this.adapter.handles.has(handle.id)) return super.leave(rooms);
         const names = roomNames([rooms].flat()).filter((name) => name !== handle.id);
-        if (gate(handle.worker, "rooms", handle) === "send") handle.send(kind, names);
+        if (gate(handle.worker, kind, handle) === "send") handle.send(kind, names);
       };
     }
   }

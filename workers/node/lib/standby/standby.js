@@ -85,7 +85,7 @@ class Standby {
     this.#startedAt = performance.now();
   }
 
-  /** @param {import("../link/link").Welcome} welcome */
+  /** @param {import("../link/frames").Welcome} welcome */
   linked(welcome) {
     this.#isSingle = welcome.placement === "single";
     if (this.#waiting.size > 0) this.#tick();

@@ -1,6 +1,7 @@
 // With the placement "single", keeps a process with old data from serving it, and from saving it at its exit.
 "use strict";
 
+const { Role } = require("./role");
 const { delay, performance } = require("../timers");
 const { printNotice } = require("../warnings");
 
@@ -28,8 +29,6 @@ function exitAtOnce(code, cause) {
 class Takeover {
   /** @type {"restart" | "warn" | null | undefined} of the last `welcome` */
   #kind;
-  /** Whether the worker was the active one when the node confirmed its last handover. */
-  #hasLeftAsActive = false;
   #worker;
 
   /** @param {import("../worker").Worker} worker */
@@ -43,26 +42,22 @@ class Takeover {
     return Math.ceil(Math.max(performance.now(), Date.now() - performance.timeOrigin));
   }
 
-  /** @param {import("../link/link").Welcome} welcome */
+  /** @param {import("../link/frames").Welcome} welcome */
   linked(welcome) {
     this.#kind = welcome.takeover ?? null;
-    this.#hasLeftAsActive = false;
-  }
-
-  noteRelease() {
-    this.#hasLeftAsActive = true;
   }
 
   /** Whether the standbys wait for the end of this worker's link, and so for its shutdown code. */
   get isAwaited() {
-    return this.#kind === "restart" && this.#hasLeftAsActive && !this.#worker.options.takesOverAtOnce;
+    const { options, outbound } = this.#worker;
+    return this.#kind === "restart" && outbound.role === Role.RELEASED && !options.takesOverAtOnce;
   }
 
   get mayHaveOldData() {
-    const { options, standby, standbyEmits } = this.#worker;
-    if (options.takesOverAtOnce || this.#hasLeftAsActive || standby.hasLeasedKey) return false;
+    const { options, outbound, standby } = this.#worker;
+    if (options.takesOverAtOnce || outbound.role === Role.RELEASED || standby.hasLeasedKey) return false;
     if (this.#kind === undefined) return options.expectsStandbys;
-    return this.#kind === "restart" || (this.#kind === "warn" && standbyEmits.isStandby);
+    return this.#kind === "restart" || (this.#kind === "warn" && outbound.role === Role.STANDBY);
   }
 
   /** Called after a stop signal. */

@@ -9,7 +9,9 @@ from typing import Any, NamedTuple, Protocol
 from flotilla_worker.calls.confirmations import TIMEOUT, Confirmation, Confirmations, Write
 from flotilla_worker.calls.guests import guests_of
 from flotilla_worker.calls.members import Members
+from flotilla_worker.calls.outbound import Outbound
 from flotilla_worker.calls.presence import Presence
+from flotilla_worker.calls.rules import Effect
 from flotilla_worker.data.session import Filter, checked_filter, filtered, matches
 from flotilla_worker.link.codec import arguments
 from flotilla_worker.link.link_core import Node
@@ -18,11 +20,11 @@ from flotilla_worker.link.outbox import Outbox
 from flotilla_worker.link.payload import DIRECT, Payload, emit_frame, encode_frame, room_name, room_names
 from flotilla_worker.process.other_applications import OtherApplications
 from flotilla_worker.process.program import program_name
-from flotilla_worker.settings import ConfigurationError, Nodes
-from flotilla_worker.sockets.life import CONNECTING, GONE, LOST, SERVED, Cause, Effect, Fate, Phase, fate
+from flotilla_worker.settings import ConfigurationError, Nodes, mutes_standby
+from flotilla_worker.sockets.life import CONNECTING, GONE, LOST, SERVED, Cause, Phase, fate
 from flotilla_worker.sockets.namespaces import Namespaces
 from flotilla_worker.sockets.recovery_checks import RecoveryChecks
-from flotilla_worker.standby.standby_emits import StandbyEmits
+from flotilla_worker.standby.role import Role
 
 from ..adapters.kept_manager import NO_QUEUE, KeptManager
 from ..data.private_keys import PrivateKeys
@@ -89,8 +91,8 @@ class Bridge:
         self.server = server
         self.runner = runner
         namespaces = Namespaces(lambda: {*server.handlers, *server.namespace_handlers, *server.namespaces})
-        self.emits = StandbyEmits(log)
-        self.nodes = Nodes(namespaces, self.emits.calls, program_name())
+        self.outbound = Outbound(mutes_standby(), log)
+        self.nodes = Nodes(namespaces, self.outbound, program_name())
         self.settings_check = SettingsCheck(server, options)
         self.nodes.check_settings = self.settings_check.answer
         self.nodes.extras.update(separate_sessions=True, allow_request=True, answers_requests=True)
@@ -145,11 +147,11 @@ class Bridge:
 
     def note_start(self) -> None:
         self.is_started, self.has_ended = True, False
-        self.emits.note_start()
+        self.outbound.is_stopped = False
         self.standby.note_start()
 
     def note_stop(self) -> None:
-        self.emits.note_stop()
+        self.outbound.note_stop()
         with self.registry.lock:
             self.has_ended = True
             if not self.is_linked:
@@ -179,7 +181,6 @@ class Bridge:
         self.members.note_link(outbox)
         with self.registry.lock:
             dispatcher = self._dispatcher = Dispatcher(self, outbox, node.welcome)
-            self.emits.note_link(node.welcome, outbox)
         self._link_reports.note_link(node, self.nodes)
         self.note_listener(self.standby.own_listener)
         return dispatcher
@@ -226,7 +227,7 @@ class Bridge:
     def has_single_key(self) -> bool:
         """With the placement "single": whether this worker is the active one."""
         dispatcher = self._dispatcher
-        return dispatcher is not None and dispatcher.is_active
+        return dispatcher is not None and self.outbound.role is Role.ACTIVE and not dispatcher.has_let_go
 
     def ask_workers(self, event: str, callback: Callable[..., object]) -> None:
         """`callback` gets the answer of each other worker. Without a link, nothing happens."""
@@ -261,7 +262,7 @@ class Bridge:
         caller = current.get()
         if caller and caller.phase in SERVED and self._dispatcher:
             self._dispatcher.touched.add(caller)
-        return fate(effect, caller, target) is Fate.DROP
+        return fate(effect, caller, target) == "drop"
 
     def emit(
         self,
@@ -279,7 +280,7 @@ class Bridge:
             checked_filter(session)
         self.server.logger.info('emitting event "%s" to %s [%s]', event, to or "all", namespace)
         rooms, skip = None if to is None else room_names(to), [] if skip_sid is None else room_names(skip_sid)
-        if self._drops(Effect.ASK if callback else Effect.EMIT) or rooms == [] or self.emits.is_muted:
+        if self._drops("ask" if callback else "emit") or rooms == [] or self.outbound.is_muted:
             return
         flags = DIRECT if is_direct else 0
         packet = Packet(self.encode((event, *arguments(data)), None if callback else namespace), callback, flags)
@@ -361,7 +362,7 @@ class Bridge:
         return None
 
     def _send_frame(self, socket: Socket, frame: Payload) -> None:
-        if fate(Effect.ASK, caller := current.get(), socket) is Fate.SEND:
+        if fate("ask", caller := current.get(), socket) == "send":
             socket.outbox.write(frame)
         elif not self._hold(socket, Held(frame)):
             self._hold(caller, Held.for_others(frame, frozenset([socket.sid]), False))
@@ -370,7 +371,7 @@ class Bridge:
         self, namespace: str, rooms: list[str], skip: list[str], packet: Packet, session: Filter | None
     ) -> None:
         # Only the node's `answered` removes a callback, so a frame that is never sent must leave none.
-        ask = self._ask(packet.callback) if packet.callback and not self.emits.is_full else 0
+        ask = self._ask(packet.callback) if packet.callback and not self.outbound.is_full else 0
         try:
             self._write_broadcast(namespace, rooms, skip, packet, session, ask)
         except Exception:
@@ -397,7 +398,8 @@ class Bridge:
 
         frame = self._filtered(frame_except(skip), namespace, session)
         if not (caller and is_held):
-            return self.emits.write(frame)
+            self.outbound.send(frame)
+            return
         wanted = dict(session or {})
         is_recipient = (
             caller.namespace == namespace
@@ -448,7 +450,8 @@ class Bridge:
             self.warn_once(message, message)
         name = room_name(room)
         # A socket is in the room of its id already. It must not become its own guest.
-        if self._drops(effect := Effect[kind.upper()]) or (kind == "join" and name == sid):
+        effect: Effect = "join" if kind == "join" else "leave"
+        if self._drops(effect) or (kind == "join" and name == sid):
             return
         with self.registry.lock:
             socket = self._local(sid, namespace) if session is None else None
@@ -459,9 +462,9 @@ class Bridge:
                 socket.keep_own_copies(name)
             if not socket:
                 frame = self._selection(f"sockets_{kind}", sid, namespace, session, [name])
-                return self._write_change(frame, self.emits.write, namespace, writes_early)
+                return self._write_change(frame, self.outbound.send, namespace, writes_early)
             (self.registry.enter if kind == "join" else self.registry.leave)(socket, room)
-            if fate(effect, target=socket) is Fate.DROP:
+            if fate(effect, target=socket) == "drop":
                 return
             if socket is current.get() and (event := current_event.get()):
                 event.has_changed_rooms = True
@@ -481,7 +484,7 @@ class Bridge:
         # python-socketio refuses this from version 5.17 on.
         if self.registry.get(room, namespace) and hasattr(self.server.manager, "is_sid_room"):
             raise ValueError("cannot close a sid room")
-        if self._drops(Effect.LEAVE):
+        if self._drops("leave"):
             return
         with self.registry.lock:
             self._keep_order(lambda held: names[0] in held.names)
@@ -489,9 +492,9 @@ class Bridge:
                 self.registry.leave(socket, room)
                 # The cluster cannot select a socket that is not connected yet.
                 if socket.holds:
-                    socket.send("leave", names)
+                    socket.send(("leave", names))
             frame = close_room_frame(namespace, names[0])
-            self._write_change(frame, self.emits.write, namespace, writes_early=True)
+            self._write_change(frame, self.outbound.send, namespace, writes_early=True)
 
     def _write_change(self, frame: Payload, write: Write, namespace: str, writes_early: bool) -> None:
         self._changed_namespace = namespace
@@ -503,13 +506,13 @@ class Bridge:
         caller = current.get()
         # The `disconnect` handlers of a lost link must end soon, because another worker may need what they save.
         has_lost_link = caller is not None and caller.outbox.is_closed and not self.is_linked
-        return self.is_heard and not has_lost_link and not self.emits.is_muted
+        return self.is_heard and not has_lost_link and not self.outbound.is_muted
 
     async def confirm_rooms(self) -> None:
         with self.registry.lock:
-            if self._drops(Effect.JOIN) or not self._can_wait():
+            if self._drops("join") or not self._can_wait():
                 return
-            confirmation = self.confirmations.barrier(self.emits.write, self._changed_namespace)
+            confirmation = self.confirmations.barrier(self.outbound.send, self._changed_namespace)
         await self._wait_for(confirmation)
 
     async def _wait_for(self, confirmation: Confirmation) -> None:
@@ -547,7 +550,7 @@ class Bridge:
     async def disconnect(self, sid: object, namespace: str, session: Filter | None) -> None:
         with self.registry.lock:
             socket, dispatcher = self._local(sid, namespace) if session is None else None, self._dispatcher
-            if self._drops(Effect.DISCONNECT, socket):
+            if self._drops("disconnect", socket):
                 return
             # Shutdown code often disconnects the clients that it remembers.
             if dispatcher and dispatcher.spares(sid, socket, current.get()):
@@ -555,11 +558,12 @@ class Bridge:
             if not socket or socket is not current.get():
                 self._keep_order(lambda held: held.is_broadcast or session is not None or sid in held.names)
             if not (socket and dispatcher):
-                return self.emits.write(self._selection("sockets_disconnect", sid, namespace, session, False))
+                self.outbound.send(self._selection("sockets_disconnect", sid, namespace, session, False))
+                return None
             if socket.phase in CONNECTING:
                 return dispatcher.refuse(socket, {"message": "Connection rejected by server"})
             socket.release_held()
-            socket.send("disconnect", False)
+            socket.send(("disconnect", False))
             dispatcher.end_socket(socket, Cause.DISCONNECTED)
         await dispatcher.run_disconnect(socket, "server disconnect")
 
@@ -586,7 +590,7 @@ class Bridge:
     def save_session(self, sid: object, session: Session, namespace: str | None) -> None:
         with self.registry.lock:
             socket = self.socket(sid, namespace)
-            if fate(Effect.SESSION, target=socket) is Fate.SEND:
+            if fate("session", target=socket) == "send":
                 socket.replace_session(session)
 
     def epoch(self, sid: object, namespace: str) -> int | None:

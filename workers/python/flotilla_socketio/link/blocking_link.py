@@ -14,9 +14,10 @@ from websockets.frames import Opcode
 from websockets.uri import parse_uri
 
 from flotilla_worker.link.death_check import CHECK_WAIT, DeathCheck, is_check_response
+from flotilla_worker.link.frames import Frame
 from flotilla_worker.link.link_core import LinkCore, Node, OpenReceiver, ends_move
 from flotilla_worker.link.outbox import Message
-from flotilla_worker.link.payload import Frame, parse_message, restore_attachments
+from flotilla_worker.link.payload import parse_message, restore_attachments
 from flotilla_worker.process import forks
 from flotilla_worker.settings import (
     DIAL_WAIT,
@@ -76,8 +77,9 @@ def dial(eio: Any, nodes: Nodes, url: str, ticket: str | None = None) -> Dialled
         if frames[0][0] == "settings":
             websocket.send(nodes.answer_settings(frames[0][1]))
             frames = read_frames(websocket)
-        nodes.check(frames[0][1], ticket)
-        return Dialled(websocket, Node(url, stream.socket.getsockname()[0], frames[0][1]), frames)
+        welcome = frames[0][1] if frames[0][0] == "welcome" else {}
+        nodes.check(welcome, ticket)
+        return Dialled(websocket, Node(url, stream.socket.getsockname()[0], welcome), frames)
     except BaseException:
         stream.socket.close()
         raise

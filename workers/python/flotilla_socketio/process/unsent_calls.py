@@ -39,7 +39,7 @@ def watch_exit() -> None:
 
 def check_exit() -> None:
     bridges = [server.bridge for server in process.servers]
-    count = sum(bridge.emits.waiting_calls for bridge in bridges)
+    count = sum(len(bridge.outbound.held) for bridge in bridges)
     # A web server acts on the exit codes of its processes, and its children send the calls of a preloaded application.
     if not count or any(bridge.is_started for bridge in bridges) or process.is_part_of_web_server():
         return

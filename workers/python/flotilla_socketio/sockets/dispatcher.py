@@ -15,9 +15,10 @@ from flotilla_worker.calls.presence import Batch
 from flotilla_worker.calls.refusals import NodeWarning, send_refusal
 from flotilla_worker.link.codec import arguments
 from flotilla_worker.link.connect_frame import Connect
+from flotilla_worker.link.frames import ConnectFrame, Frame
 from flotilla_worker.link.link_core import RELEASE_WAIT, Node
 from flotilla_worker.link.outbox import Outbox
-from flotilla_worker.link.payload import JSON_ERRORS, Frame, Payload, ack_frame, encode_frame
+from flotilla_worker.link.payload import JSON_ERRORS, Payload, ack_frame, encode_frame
 from flotilla_worker.settings import drain_seconds
 from flotilla_worker.sockets.auth import is_for_application, visible_auth
 from flotilla_worker.sockets.drains import Drains
@@ -81,10 +82,8 @@ class Dispatcher:
         self._environs: dict[int, Environ] = {}
         # The sockets whose sessions may have changed since the last message.
         self.touched: set[Socket] = set()
-        # By the last frame `lease`.
-        self._is_chosen = False
         self._is_leaving = False
-        self._has_let_go = False
+        self.has_let_go = False
         self._is_released_at_stop = False
         # The node counts an event as done while it still waits behind a join. So it must run after the link has ended.
         self._unstarted_events: set[int] = set()
@@ -97,11 +96,6 @@ class Dispatcher:
     def note_move(self, node: Node) -> None:
         self._bridge.note_node(node)
         log.info("moved to the node %s", node.welcome["node"])
-
-    @property
-    def is_active(self) -> bool:
-        """With the placement "single". A socket can come before the lease that says so."""
-        return not self._has_let_go and (self._is_chosen or bool(self._sockets))
 
     def receive(self, frame: Frame) -> None:
         if frame[0] in ("answered", "sockets", "warning"):
@@ -120,15 +114,11 @@ class Dispatcher:
                     socket.connection["remote"] = socket.connection_number not in local
             case ["connect", *_]:
                 self._bridge.nodes.namespaces.report()
-                self._is_chosen = True
-                self._bridge.emits.note_role(True)
                 with self._registry.lock:
                     self._add(Connect.read(frame))
-            case ["lease", _, is_active, *_]:
-                self._is_chosen = is_active is True
-                self._bridge.emits.note_role(self._is_chosen)
+            case ["lease", *_]:
                 self._bridge.standby.note_lease()
-                if self._bridge.emits.is_muted:
+                if self._bridge.outbound.is_muted:
                     self._bridge.confirmations.settle_all(None)
             case ["workers", *_]:
                 self._bridge.standby.note_workers()
@@ -195,7 +185,7 @@ class Dispatcher:
             case ["room", _, room, is_member, *_]:
                 if not self._registry.mirror(socket, room, is_member):
                     log.warning("python-socketio does not let socket %s enter the room of socket %s", socket.sid, room)
-                    socket.send("leave", [room])
+                    socket.send(("leave", [room]))
             case ["rooms", _, rooms, *_]:
                 self._registry.set_rooms(socket, self._without_closed_rooms(socket, rooms))
             case ["session", _, session, *_]:
@@ -207,7 +197,7 @@ class Dispatcher:
     def _without_closed_rooms(self, socket: Socket, rooms: list[str]) -> list[str]:
         """The node lists a room until `close_room` is committed, which can wait for the quorum."""
         added = [room for room in rooms if room not in socket.rooms]
-        removals = self.outbox.unsettled_removals() if added else set()
+        removals = self._bridge.outbound.unacknowledged_removals() if added else set()
         closed = {room for room in added if close_room_frame(socket.namespace, room).text in removals}
         return [room for room in rooms if room not in closed]
 
@@ -238,7 +228,7 @@ class Dispatcher:
         socket = self._sockets.get(number)
         return socket is not None and not socket.connection["remote"]
 
-    def look_ahead(self, frame: Frame) -> None:
+    def look_ahead(self, frame: ConnectFrame) -> None:
         """The client of a lost worker must reconnect, and every event that it sends until then is lost."""
         if self.reconnects and origin_of(connect := Connect.read(frame)) is Origin.TAKEN_OVER:
             self.outbox.send("close", connect.connection_number)
@@ -254,7 +244,7 @@ class Dispatcher:
         if self._last_early_event is not None and not socket.siblings:
             return
         if not self._has_namespace(socket.namespace):
-            return socket.send("refuse", {"message": "Unable to connect"})
+            return socket.send(("refuse", {"message": "Unable to connect"}))
         socket.context = socket.siblings[0].context if socket.siblings else self._bridge.context.copy()
         # A client can recover its socket before the node of its old connection has reported the end.
         if (old := self._registry.get(socket.sid, socket.namespace)) and old.phase in SERVED:
@@ -277,7 +267,7 @@ class Dispatcher:
 
     def _accept(self, socket: Socket) -> None:
         if not socket.has_verdict:
-            socket.send("accept")
+            socket.send(("accept",))
 
     def _reconnect(self, socket: Socket) -> None:
         """Makes the client connect again by itself, with fresh credentials."""
@@ -323,7 +313,7 @@ class Dispatcher:
             self.save_data()
             self.checks.end(socket.number, is_admitted=True)
             if needs_verdict:
-                socket.send("accept")
+                socket.send(("accept",))
 
     async def _load_environ(self, socket: Socket) -> bool:
         """Returns false if the application's HTTP stack refuses the connection's handshake."""
@@ -352,7 +342,7 @@ class Dispatcher:
                 self.checks.end(socket.number, is_admitted=True)
                 if socket.phase is Phase.ADMITTING:
                     socket.accept_early()
-                    socket.send("accept")
+                    socket.send(("accept",))
                     return False
             self._registry.add(socket)
             return True
@@ -400,7 +390,7 @@ class Dispatcher:
         if socket.origin is Origin.TAKEN_OVER or (should_return and socket.phase is Phase.RESUMING):
             self._reconnect(socket)
         elif socket.has_verdict:
-            socket.send("disconnect", False)
+            socket.send(("disconnect", False))
         else:
             if should_return:
                 self.outbox.send("close", socket.connection_number)
@@ -455,7 +445,7 @@ class Dispatcher:
             if socket.phase is Phase.OPEN:
                 self.touched.add(socket)
                 self.save_data()
-                socket.send("join", [])
+                socket.send(("join", []))
 
     async def _call_back(self, callback: Callable[..., object], args: list[Any]) -> None:
         current.set(None)
@@ -563,8 +553,7 @@ class Dispatcher:
         return bool(self._unstarted_events or self._bridge.waiting_events)
 
     def prepare_release(self) -> None:
-        self._has_let_go = True
-        self._bridge.emits.note_closing()
+        self.has_let_go = True
         sockets = list(self._sockets.values())
         self.touched.update(sockets)
         if self.reconnects:
@@ -576,7 +565,6 @@ class Dispatcher:
 
     def note_release(self, is_stopping: bool) -> None:
         self._is_released_at_stop = is_stopping
-        self._bridge.emits.note_release()
 
     def spares(self, sid: object, socket: Socket | None, caller: Socket | None) -> bool:
         """Whether `disconnect` must leave a handed-over client alone. A handler that still runs can ban it."""
@@ -600,7 +588,7 @@ class Dispatcher:
         self._bridge.unlink()
         self._bridge.standby.note_end_of_link()
         if self.outbox.has_lost_calls:
-            self._bridge.emits.report_loss()
+            self._bridge.outbound.report_loss()
         self.let_go(is_released, is_stopping)
 
     def let_go(self, is_released: bool, is_stopping: bool) -> None:

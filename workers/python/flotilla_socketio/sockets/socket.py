@@ -8,9 +8,10 @@ from typing import Any, NamedTuple
 
 from flotilla_worker.data.session import ABSENT, SessionCopy, is_same
 from flotilla_worker.link.connect_frame import Connect
+from flotilla_worker.link.frames import SocketCall
 from flotilla_worker.link.outbox import Outbox
 from flotilla_worker.link.payload import Payload, to_json
-from flotilla_worker.sockets.life import SERVED, Effect, Fate, Life, Origin, Phase, fate
+from flotilla_worker.sockets.life import SERVED, Life, Origin, Phase
 
 from ..data.sessions import (
     Digests,
@@ -58,7 +59,7 @@ class Socket(Life):
     ) -> None:
         """The cluster gets the `shared_keys` of the session. `siblings` has the sockets of the connection."""
         self.outbox = outbox
-        self.ref = connect.ref(reconnects)
+        self.ref = connect.ref(outbox, reconnects)
         self.number: int = connect.number
         self.connection_number: int = connect.connection_number
         self.sid: str = connect.sid
@@ -99,8 +100,8 @@ class Socket(Life):
         """With `always_connect`, a new socket has it before its `connect` handler runs."""
         return self.phase is not (Phase.ADMITTING if self.origin is Origin.NEW else Phase.RESUMING)
 
-    def send(self, kind: str, *elements: object) -> None:
-        self.outbox.write(self.ref.frame(kind, *elements))
+    def send(self, call: SocketCall) -> None:
+        self.outbox.write(self.ref.frame(*call))
 
     def release_held(self, is_immediate: bool = False) -> None:
         held, self.held = self.held, []
@@ -176,7 +177,7 @@ class Socket(Life):
 
     def share_session(self) -> None:
         """Sends the changes of the shared keys to the cluster."""
-        if not self._shared_keys or fate(Effect.SHARE, target=self) is Fate.DROP:
+        if not self._shared_keys or not self.shares_session:
             return
         before, values, remove = self.shared.values, {}, []
         for key in self._shared_keys:
@@ -189,7 +190,7 @@ class Socket(Life):
                         values[key] = value
                     break
         if values or remove:
-            self.send("set_session", values, remove)
+            self.send(("set_session", values, remove))
             self._own_keys.update(values)
             self.shared.write(values, remove)
             self.follow_session(before)

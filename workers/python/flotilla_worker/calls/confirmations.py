@@ -8,7 +8,8 @@ from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from typing import Any
 
-from ..link.payload import Frame, Payload, encode_frame
+from ..link.frames import Frame
+from ..link.payload import Payload, encode_frame
 from .refusals import ClusterError, NodeWarning
 
 # These asks lie between those of emits, which count from 1, and those of `members`.
@@ -59,7 +60,7 @@ class Confirmations:
     def send(self, change: Payload, write: Write) -> Confirmation:
         """Writes the frame of a join or a leave, which has no `ask` yet."""
         ask, confirmation = self._add(Confirmation())
-        write(Payload(f"{change.text[:-1]},{ask}]", (), change.call, change.socket))
+        write(Payload(f"{change.text[:-1]},{ask}]", (), change.kind, change.socket))
         return confirmation
 
     def barrier(self, write: Write, namespace: str) -> Confirmation:
@@ -81,7 +82,7 @@ class Confirmations:
     def receive(self, frame: Frame) -> None:
         """Takes every `answered`, `sockets` and `warning`."""
         # Without a warning before it, an incomplete response means that the socket is gone.
-        if frame[0] != "warning":
+        if frame[0] == "answered" or frame[0] == "sockets":
             return self._settle(frame[1], None)
         refusal = NodeWarning.read(frame)
         error = ClusterError(refusal.message, refusal.code)

@@ -8,8 +8,9 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from typing import Any, TypedDict
 
+from ..link.frames import Frame
 from ..link.outbox import Outbox
-from ..link.payload import Frame, room_name, room_names
+from ..link.payload import room_name, room_names
 from ..sockets.namespaces import check_namespace
 from .refusals import BAD_TARGET, ClusterError, NodeWarning
 

@@ -4,8 +4,9 @@ import logging
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from ..link.frames import Frame
 from ..link.outbox import Outbox
-from ..link.payload import JSON_ERRORS, Frame
+from ..link.payload import JSON_ERRORS
 
 # The code of a call that names the wrong rooms.
 BAD_TARGET = "BadTarget"

@@ -30,7 +30,7 @@ def checked_filter(session: object) -> dict[str, Any]:
 
 def filtered(frame: Payload, session: Filter) -> Payload:
     """A kind of its own, because a node ignores an unknown element and would then select everybody."""
-    return Payload(f'["where",{to_json(checked_filter(session))},{frame.text[1:]}', frame.attachments, frame.call)
+    return Payload(f'["where",{to_json(checked_filter(session))},{frame.text[1:]}', frame.attachments, frame.kind)
 
 
 def is_same(left: object, right: object) -> bool:

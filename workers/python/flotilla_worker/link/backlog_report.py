@@ -26,7 +26,6 @@ class BacklogReport:
         self._next_warning = -math.inf
         self._slow_looks = 0
         self._was_large = False
-        self._reported_drops = 0
         # The bytes and milliseconds of the report that waits for the writer.
         self._unsent: tuple[int, int] | None = None
         self._lock = threading.Lock()
@@ -41,7 +40,7 @@ class BacklogReport:
         if self._slow_looks >= SLOW_LOOKS and now >= self._next_warning:
             self._next_warning = now + WARNING_INTERVAL
             log.warning(PILE_UP, size, seconds)
-        if is_large or self._was_large or self._outbox.dropped != self._reported_drops:
+        if is_large or self._was_large or self._outbox.outbound.dropped:
             with self._lock:
                 self._unsent = (size, round(seconds * 1000))
             self._outbox.wake()
@@ -54,6 +53,6 @@ class BacklogReport:
         with self._lock:
             size, milliseconds = self._unsent
             self._unsent = None
-        dropped = self._outbox.dropped - self._reported_drops
-        self._reported_drops += dropped
+        dropped = self._outbox.outbound.dropped
+        self._outbox.outbound.dropped -= dropped
         return f'[0,["backlog",{size},{milliseconds},{dropped}]]'

@@ -2,7 +2,9 @@
 
 from typing import Any, NamedTuple
 
-from .payload import Frame, SocketRef
+from .frames import ConnectFrame
+from .outbox import Outbox
+from .payload import SocketRef
 
 
 class Connect(NamedTuple):
@@ -24,7 +26,7 @@ class Connect(NamedTuple):
     claim: str | None
 
     @classmethod
-    def read(cls, frame: Frame) -> "Connect":
+    def read(cls, frame: ConnectFrame) -> "Connect":
         _, number, connection_number, sid, namespace, stage, auth, connection, rooms, data, *rest = frame
         login = rest[1] if len(rest) > 1 else {}
         return cls(
@@ -44,8 +46,8 @@ class Connect(NamedTuple):
             claim=login.get("claim"),
         )
 
-    def ref(self, reconnects: bool) -> SocketRef:
+    def ref(self, link: Outbox, reconnects: bool) -> SocketRef:
         """`reconnects` says whether a handover closes the connections."""
         name = (self.namespace, self.sid, self.claim)
         is_connected = self.stage > 0 and not self.check
-        return SocketRef(self.number, name, is_connected, keeps_data=reconnects and self.has_recovery)
+        return SocketRef(link, self.number, name, is_connected, keeps_data=reconnects and self.has_recovery)

@@ -19,10 +19,11 @@ from websockets.uri import parse_uri
 from ..process import forks
 from ..settings import DIAL_WAIT, MOVE_PAUSE, NODE_WAIT, PROBE_PAUSE, Nodes, further_addresses, is_unavailable
 from .death_check import CHECK_WAIT, DeathCheck, is_check_response
+from .frames import Frame
 from .link_core import LinkCore, Node, OpenReceiver, ends_move
 from .liveness import LEASE_SETTLE, Liveness
 from .outbox import Message
-from .payload import Frame, parse_message, restore_attachments
+from .payload import parse_message, restore_attachments
 
 T = TypeVar("T")
 
@@ -127,13 +128,14 @@ async def dial(nodes: Nodes, url: str, ticket: str | None = None) -> Dialled:
         if frames[0][0] == "settings":
             await websocket.send(nodes.answer_settings(frames[0][1]))
             frames = await in_time(websocket.read_frames(), NODE_WAIT)
-        nodes.check(frames[0][1], ticket)
+        welcome = frames[0][1] if frames[0][0] == "welcome" else {}
+        nodes.check(welcome, ticket)
     except BaseException as error:
         if isinstance(error, TimeoutError | asyncio.CancelledError):
             websocket.transport.abort()
         await websocket.close()
         raise
-    return Dialled(websocket, Node(url, websocket.local_address[0], frames[0][1]), frames)
+    return Dialled(websocket, Node(url, websocket.local_address[0], welcome), frames)
 
 
 async def in_time(work: Awaitable[T], seconds: float) -> T:

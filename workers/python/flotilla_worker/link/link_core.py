@@ -14,9 +14,10 @@ from typing import Any, NamedTuple, Protocol
 from ..settings import NODE_WAIT, Nodes, drain_seconds, log
 from ..sockets.open_events import OpenEvents
 from .backlog_report import BacklogReport
+from .frames import ConnectFrame, Frame
 from .liveness import Liveness
 from .outbox import Message, Outbox
-from .payload import Frame, to_json
+from .payload import to_json
 
 # Seconds for which clients wait at a handover for running handlers, so that the next worker gets their data.
 RELEASE_WAIT = 0.5
@@ -60,7 +61,7 @@ class Receiver(Protocol):
     def is_local(self, number: int) -> bool:
         """Whether the client of a socket is connected to the node of this link."""
 
-    def look_ahead(self, frame: Frame) -> None:
+    def look_ahead(self, frame: ConnectFrame) -> None:
         """Gets each frame `connect` that must wait behind a backlog."""
 
     def save_data(self) -> None:
@@ -151,16 +152,16 @@ class LinkCore:
         self.is_lingering = False
         self._host = host
         self._nodes = nodes
+        self._outbound = nodes.outbound
         self._clock = clock
         self._has_placement = bool(node.welcome.get("placement"))
         self._ended_at = -math.inf
         nodes.placement = node.welcome.get("placement")
         nodes.takeover.note_link(node.welcome)
         nodes.liveness = self.liveness
-        self._outbox = Outbox(node.welcome["max_message_bytes"], wake, nodes.calls, host.calling_job)
+        self._outbox = Outbox(node.welcome["max_message_bytes"], wake, nodes.outbound, host.calling_job)
         nodes.packet_limits.note_welcome(node.welcome)
         self._outbox.packet_limits = nodes.packet_limits
-        self._outbox.resend(node.welcome["settled"])
         self._backlog = BacklogReport(self._outbox)
         self._welcome = node.welcome
         # The node limits the frames that are not done.
@@ -181,9 +182,11 @@ class LinkCore:
         self._handled = 0
         # Which of the frames `stopping`, `drained` and `released` have come.
         self._steps: set[str] = set()
+        self._has_released = False
         self._move = Move.NONE
         # Whether the last `move` was only for the preferred node.
         self.is_return = False
+        self._outbound.begin_link(node.welcome, self._outbox)
         self._receiver = host.open_receiver(node, self._outbox)
 
     @property
@@ -217,22 +220,19 @@ class LinkCore:
         """
         ticket = None
         for frame in frames:
-            kind = frame[0]
-            if kind == "settled":
-                self._outbox.settle(frame[1])
-            elif kind == "lease":
-                self._nodes.takeover.note_role(frame[2:3] == [True])
-            elif kind == "fenced":
-                self._nodes.calls.note_fenced()
-            elif kind == "move" and self._move is Move.NONE and not self.is_leaving:
+            if frame[0] == "settled":
+                self._outbound.acknowledge(frame[1])
+            elif frame[0] == "fenced":
+                self._outbound.fence()
+            elif frame[0] == "move" and self._move is Move.NONE and not self.is_leaving:
                 self._move = Move.DIALLING
                 ticket = frame[1]
-                self.is_return = frame[2:3] == ["preferred"]
-            elif kind == "moved":
+                self.is_return = "preferred" in frame[2:3]
+            elif frame[0] == "moved":
                 self._move = Move.NONE
-            elif kind == "stopping" and self._move is not Move.SWITCHING:
-                self._steps.add(kind)
-            elif kind == "connect" and len(self._inbox) > FIRST_TURN_FRAMES:
+            elif frame[0] == "stopping" and self._move is not Move.SWITCHING:
+                self._steps.add("stopping")
+            elif frame[0] == "connect" and len(self._inbox) > FIRST_TURN_FRAMES:
                 self._receiver.look_ahead(frame)
             self._inbox.append(frame)
         self._added_frames += len(frames)
@@ -254,7 +254,8 @@ class LinkCore:
         previous = "connected"
         has_events = False
         for _ in range(min(self._turn_frames, len(self._inbox))):
-            kind = self._inbox[0][0]
+            frame = self._inbox[0]
+            kind = frame[0]
             # This frame releases a greeting at once, which must not leave with the `done` of an earlier frame.
             if kind == "connected" and previous != "connected":
                 break
@@ -264,8 +265,10 @@ class LinkCore:
             previous = kind
             has_events |= kind == "event"
             self._turn.append(jobs := self._host.submitted_jobs)
-            if kind == "connect":
-                self._nodes.takeover.note_role(True)
+            if kind in ("connect", "lease") and not self._has_released:
+                # A socket can come before the lease that makes this worker active.
+                is_active = frame[0] != "lease" or frame[2]
+                self._outbound.change_role("activate" if is_active else "stand by")
             elif kind in ("drained", "released"):
                 self._steps.add(kind)
             self._pass_on(self._inbox.popleft())
@@ -302,9 +305,10 @@ class LinkCore:
 
     def note_failure(self) -> None:
         """A node that stops has read all calls before its `released`, and may then close the link."""
-        self._nodes.calls.has_failed = not {"stopping", "released"} <= self._steps
+        if not {"stopping", "released"} <= self._steps:
+            self._outbound.fail_link(is_released="released" in self._steps)
         if self.is_lingering:
-            self._nodes.calls.note_stop()
+            self._outbound.note_stop()
 
     def _count_local_events(self) -> int:
         return sum(frame[0] == "event" and self._receiver.is_local(frame[1]) for frame in self._inbox)
@@ -395,10 +399,12 @@ class LinkCore:
         receiver.prepare_release()
         yield self._for_handlers(next(waits))
         receiver.note_release(self._host.is_stopping)
+        self._has_released = True
+        self._outbound.change_role("release")
         yield from self._ask("release", "released")
         takeover = self._nodes.takeover
-        if self._host.is_stopping:
-            takeover.note_release()
+        if not self._host.is_stopping:
+            self._outbound.change_role("reset")
         yield self._for_handlers(next(waits))
         if self._host.is_stopping and not takeover.is_awaited:
             # No shutdown code of a process with old data waits for its requests.

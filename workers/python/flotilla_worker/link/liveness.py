@@ -5,7 +5,7 @@ from typing import Any
 
 from ..settings import log
 from .death_check import DeathCheck
-from .payload import Frame
+from .frames import Frame
 
 # The next renewal can wait behind a large message. Its bytes may pause this long: the keys stay for a second more.
 TRANSFER_PAUSE = 0.75

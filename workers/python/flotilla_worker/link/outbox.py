@@ -1,10 +1,9 @@
 """The frames that wait for one link. Any thread may add frames; only the link takes them."""
 
-import threading
 import time
 from collections.abc import Callable
 
-from ..calls.kept_calls import Entry, KeptCalls
+from ..calls.outbound import Outbound
 from ..calls.packet_limits import PacketLimits
 from ..settings import log
 from .payload import REMOVAL, Payload, encode_frame
@@ -24,28 +23,27 @@ Message = list[str | bytes]
 
 class Outbox:
     def __init__(
-        self, max_bytes: int, wake: Callable[[], None], calls: KeptCalls, calling_job: Callable[[], int]
+        self, max_bytes: int, wake: Callable[[], None], outbound: Outbound, calling_job: Callable[[], int]
     ) -> None:
         """`wake` is called when the outbox is no longer empty. For `calling_job`, see `Host`."""
         self.max_bytes = max_bytes
         self.wake = wake
         self.packet_limits = PacketLimits()
         self.is_closed = False
-        # Counts the frames that the worker has dropped.
-        self.dropped = 0
         # Whether `close` has dropped a call of the application.
         self.has_lost_calls = False
         # The jobs whose frames will leave with the `done` of their event. Without that, the next worker runs them.
         self.immediate_jobs: set[int] = set()
-        self._calls = calls
+        self.outbound = outbound
         self._calling_job = calling_job
-        self._frames: list[Entry] = []
+        # Each frame with its size, and its sequence number or 0.
+        self._frames: list[tuple[Payload, int, int]] = []
         self._bytes = 0
         self._first_frame_at = 0.0
         # The same two values for the messages that the link has taken, but not yet written.
         self._taken_bytes = 0
         self._first_taken_frame_at = 0.0
-        self._lock = threading.Lock()
+        self._lock = outbound.lock
 
     @property
     def is_full(self) -> bool:
@@ -61,50 +59,42 @@ class Outbox:
     def send(self, kind: str, *elements: object) -> None:
         self.write(encode_frame(kind, *elements))
 
-    def write(self, frame: Payload, is_immediate: bool = False) -> bool:
-        """Returns false if the link has ended. `is_immediate` marks an immediate effect that no job writes."""
+    def write(self, frame: Payload, is_immediate: bool = False) -> None:
+        """Drops the frame if the link has ended. For `is_immediate`, see `Outbound.send`."""
+        is_call = frame.kind == REMOVAL or (frame.kind and (not frame.socket or frame.socket.is_connected))
+        if is_call and not self.is_closed:
+            self.outbound.send(frame, is_immediate)
+            return
         size = self.check(frame)
         with self._lock:
-            if self.is_closed:
-                return False
-            # The lock keeps the numbers in order, and the `done` of an immediate effect cannot leave meanwhile.
-            is_kept = frame.call == REMOVAL or (
-                frame.call
-                and not is_immediate
-                and (not frame.socket or frame.socket.is_connected)
-                and not (self.immediate_jobs and self._calling_job() in self.immediate_jobs)
-            )
-            self._frames.append(self._calls.add(frame, size) if is_kept else (frame, size, 0))
-            self._bytes += size
-            if is_first := len(self._frames) == 1:
-                self._first_frame_at = time.monotonic()
+            is_first = not self.is_closed and self.append(frame, size, 0)
         if is_first:
             self.wake()
-        return True
 
-    def resend(self, settled: int) -> None:
-        """Takes `settled` of the `welcome`, before any other frame is written."""
-        self._first_frame_at = time.monotonic()
-        for entry in self._calls.begin_link(settled):
-            try:
-                self._bytes += self.check(entry[0])
-                self._frames.append(entry)
-            except ValueError as error:
-                log.warning("an emit was dropped: %s", error)
+    def append(self, frame: Payload, size: int, sequence: int) -> bool:
+        """Needs the lock. Returns whether the caller must call `wake` after releasing it."""
+        self._frames.append((frame, size, sequence))
+        self._bytes += size
+        if is_first := len(self._frames) == 1:
+            self._first_frame_at = time.monotonic()
+        return is_first
 
-    def settle(self, number: int) -> None:
-        with self._lock:
-            self._calls.settle(number)
+    def is_immediate(self) -> bool:
+        return self._calling_job() in self.immediate_jobs if self.immediate_jobs else False
 
-    def unsettled_removals(self) -> set[str]:
-        with self._lock:
-            return self._calls.removals()
+    def fits(self, frame: Payload) -> bool:
+        """Like `check`, for a frame whose caller has returned."""
+        try:
+            return bool(self.check(frame))
+        except ValueError as error:
+            log.warning("an emit was dropped: %s", error)
+            return False
 
     def check(self, frame: Payload) -> int:
         """Returns the size of a frame, or raises `ValueError` if the node would end the link because of it."""
         size = frame.size
         if size + ENVELOPE_BYTES >= self.max_bytes:
-            self.dropped += 1
+            self.outbound.dropped += 1
             can_raise = size + ENVELOPE_BYTES < LARGEST_MESSAGE_BYTES
             fix = "Raise gateway.max_message_bytes on the nodes" if can_raise else "Send it in parts"
             raise ValueError(f"The packet is too large: {size} bytes, with a limit of {self.max_bytes}. {fix}")
@@ -144,7 +134,7 @@ class Outbox:
         self._taken_bytes = max(self._taken_bytes - size, 0)
 
     def close(self) -> None:
-        """Drops the unsent frames. The next link sends the kept calls, and the next worker gets the open events."""
+        """Drops the unsent frames. The next link resends the calls, and the next worker gets the open events."""
         with self._lock:
             self.has_lost_calls |= any(frame.text.startswith(CALLS) for frame, _, _ in self._frames)
             self.is_closed, self._frames, self._bytes = True, [], 0

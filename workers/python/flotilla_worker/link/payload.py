@@ -7,9 +7,13 @@ import numbers
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from decimal import Context, Decimal
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-Frame = list[Any]
+from .frames import Frame
+
+if TYPE_CHECKING:
+    from .outbox import Outbox
+
 Binary = bytes | bytearray | memoryview
 # These are iterable, but name one room.
 ONE_ROOM = (str, bytes, bytearray, memoryview, dict)
@@ -17,11 +21,11 @@ ONE_ROOM = (str, bytes, bytearray, memoryview, dict)
 DIRECT = 16
 # An emit with one of these flags is never sent again: volatile, for own sockets, direct, and from a check.
 UNKEPT_FLAGS = 1 | 4 | DIRECT | 32
-# The values of `Payload.call`. An enum would cost each emit more time.
-NO_CALL, CALL, REMOVAL = range(3)
-# The frames for a target, and those for one socket, that a worker keeps. `emit`, `send` and `data` have further rules.
-TARGET_CALLS = {"sockets_join": CALL, "sockets_leave": REMOVAL, "sockets_disconnect": REMOVAL}
-SOCKET_CALLS = {"join": CALL, "set_session": CALL, "leave": REMOVAL, "disconnect": REMOVAL}
+# The values of `Payload.kind`. An enum would cost each emit more time.
+TRANSIENT, EFFECT, REMOVAL = range(3)
+# The frames for a target, and those for one socket, that are resent. `emit`, `send` and `data` have further rules.
+TARGET_CALLS = {"sockets_join": EFFECT, "sockets_leave": REMOVAL, "sockets_disconnect": REMOVAL}
+SOCKET_CALLS = {"join": EFFECT, "set_session": EFFECT, "leave": REMOVAL, "disconnect": REMOVAL}
 # What `to_json` raises.
 JSON_ERRORS = (TypeError, ValueError, RecursionError)
 
@@ -33,8 +37,8 @@ class Payload(NamedTuple):
 
     text: str
     attachments: Sequence[bytes] = ()
-    # Whether `KeptCalls` may send this frame again on a later link.
-    call: int = NO_CALL
+    # Only effects and removals get a sequence number. A removal is a leave or a disconnect.
+    kind: int = TRANSIENT
     socket: "SocketRef | None" = None
 
     @property
@@ -47,6 +51,7 @@ class Payload(NamedTuple):
 class SocketRef:
     """Encodes the frames for one socket."""
 
+    link: "Outbox"
     number: int
     # The namespace, id and claim, which replace the number on a later link.
     name: tuple[str, str, str | None]
@@ -56,16 +61,16 @@ class SocketRef:
     keeps_data: bool
 
     def frame(self, kind: str, *elements: object) -> Payload:
-        return Payload(to_json((kind, self.number, *elements)), (), SOCKET_CALLS.get(kind, NO_CALL), self)
+        return Payload(to_json((kind, self.number, *elements)), (), SOCKET_CALLS.get(kind, TRANSIENT), self)
 
     def send_frame(self, args: Payload, flags: int, ask: int) -> Payload:
         text = f'["send",{self.number},{args.text},{len(args.attachments)},{flags},{ask}]'
-        return Payload(text, args.attachments, NO_CALL if ask or flags & UNKEPT_FLAGS else CALL, self)
+        return Payload(text, args.attachments, TRANSIENT if ask or flags & UNKEPT_FLAGS else EFFECT, self)
 
     def data_frame(self, text: str | None) -> Payload:
         """`None` stands for data that the worker cannot send."""
         text = f'["data_unsaved",{self.number}]' if text is None else f'["data",{self.number},{text}]'
-        return Payload(text, (), CALL if self.keeps_data else NO_CALL, self)
+        return Payload(text, (), EFFECT if self.keeps_data else TRANSIENT, self)
 
 
 def placeholder(value: Binary, attachments: list[bytes]) -> object:
@@ -85,12 +90,12 @@ def encode_args(args: Sequence[object]) -> Payload:
 
 
 def encode_frame(kind: str, *elements: object) -> Payload:
-    return Payload(to_json((kind, *elements)), (), TARGET_CALLS.get(kind, NO_CALL))
+    return Payload(to_json((kind, *elements)), (), TARGET_CALLS.get(kind, TRANSIENT))
 
 
 def emit_frame(namespace: str, rooms: list[str], skip: list[str], args: Payload, flags: int, ask: int = 0) -> Payload:
     text = f"{to_json(('emit', namespace, rooms, skip))[:-1]},{args.text},{len(args.attachments)},{flags},{ask},0]"
-    return Payload(text, args.attachments, NO_CALL if ask or flags & UNKEPT_FLAGS else CALL)
+    return Payload(text, args.attachments, TRANSIENT if ask or flags & UNKEPT_FLAGS else EFFECT)
 
 
 def ack_frame(socket: int, args: Payload, ack: int) -> Payload:

@@ -5,8 +5,8 @@ import os
 import zlib
 from collections.abc import Callable, Iterable
 
+from ..link.frames import Frame
 from ..link.outbox import Outbox
-from ..link.payload import Frame
 from ..settings import worker_name
 
 # No package shows this server event to its application.

@@ -10,12 +10,12 @@ from ..calls.presence import Batch, Presence
 from ..calls.questions import Questions
 from ..calls.refusals import NodeWarning, send_refusal
 from ..link.connect_frame import Connect
+from ..link.frames import Frame
 from ..link.link_core import Node
 from ..link.outbox import Outbox
-from ..link.payload import JSON_ERRORS, Frame, ack_frame, encode_args
+from ..link.payload import JSON_ERRORS, ack_frame, encode_args
 from ..process.other_applications import OtherApplications
 from ..settings import log
-from ..standby.standby_emits import StandbyEmits
 from .failures import advice, should_retry
 from .life import HANDOVER, SERVED, Cause, Origin, Phase
 from .open_events import CONNECTION_FAILED, HANDLER_FAILED, LOGIN_FAILED, NO_LISTENER, SOCKET_ENDED, OpenEvents
@@ -48,7 +48,6 @@ class Dispatcher:
         on_end: Callable[[], None],
         presence: Presence,
         members: Members,
-        emits: StandbyEmits,
         confirmations: Confirmations,
         note_emit: Callable[[], None],
     ) -> None:
@@ -60,7 +59,7 @@ class Dispatcher:
         self._others = OtherApplications(lambda: [(name, event) for name in handlers for event in handlers[name]], log)
         self._spawn = spawn
         self._on_end = on_end
-        self._emits = emits
+        self.has_let_go = False
         self._confirmations = confirmations
         self._presence, self._members = presence, members
         self._sockets: dict[int, Socket] = {}
@@ -90,10 +89,8 @@ class Dispatcher:
                 local = set(connections)
                 for socket in self._sockets.values():
                     socket.connection["remote"] = socket.connection_number not in local
-            case ["lease", _, is_active, *_]:
-                self._emits.note_role(is_active is True)
-                if self._emits.is_muted:
-                    self._confirmations.settle_all(None)
+            case ["lease", *_] if self.outbox.outbound.is_muted:
+                self._confirmations.settle_all(None)
             case ["workers" | "server_event", *_]:
                 self._others.receive(frame, self.outbox)
             case ["connect", *_]:
@@ -123,7 +120,6 @@ class Dispatcher:
                     self._sockets[refusal.session_of].session_copy.forget_writes()
 
     def _add(self, connect: Connect) -> None:
-        self._emits.note_role(True)
         socket = Socket(connect, self.parts)
         self._sockets[connect.number] = socket
         if connect.check:
@@ -275,7 +271,7 @@ class Dispatcher:
         return False
 
     def prepare_release(self) -> None:
-        self._emits.note_closing()
+        self.has_let_go = True
         self._touched.update(self._sockets.values())
         if self.parts.is_placed:
             self.save_data()
@@ -284,7 +280,6 @@ class Dispatcher:
 
     def note_release(self, is_stopping: bool) -> None:
         self._is_released = True
-        self._emits.note_release()
 
     def has_queued_ends(self) -> bool:
         return False

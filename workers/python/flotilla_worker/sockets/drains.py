@@ -6,8 +6,8 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import Future
 
+from ..link.frames import OutboxFrame
 from ..link.outbox import Outbox
-from ..link.payload import Frame
 
 
 class Drains:
@@ -36,7 +36,7 @@ class Drains:
         finally:
             self._remove(socket, mark)
 
-    def receive(self, frame: Frame) -> None:
+    def receive(self, frame: OutboxFrame) -> None:
         """Takes the frame `outbox`."""
         _, socket, last_mark, packets, _, is_open, *_ = frame
         if not is_open:

@@ -1,4 +1,4 @@
-"""The life of a socket in both libraries: its phases, its ending, and the gate for the effects of its handlers.
+"""The life of a socket in both libraries: its phases, its ending, and the facts that `calls/rules.py` needs.
 
 An emit of a `disconnect` handler during a handover is dropped, because the client is still connected. There are two
 exceptions: an emit with a callback is sent, and so are the effects of `flotilla_worker` with placement.
@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import Enum, auto
 
+from ..calls.rules import Caller, Decision, Effect, Target, decide
 from .dropped_effects import dropping_effects, drops_effects
 
 # The reason for `disconnect` if the socket lives on in another worker.
@@ -33,9 +34,6 @@ class Cause(Enum):
 
 # The first three are the stages of the frame `connect`. A socket of another worker comes in the last stage, too.
 Origin = Enum("Origin", "NEW UNSERVED RECOVERED TAKEN_OVER", start=0)
-# `ASK` is an emit with a callback. `SESSION` is a call of the application, and `SHARE` sends what it has changed.
-Effect = Enum("Effect", "EMIT ASK JOIN LEAVE DISCONNECT SESSION SHARE")
-Fate = Enum("Fate", "SEND HOLD DROP")
 CONNECTING = (Phase.ADMITTING, Phase.RESUMING)
 NOT_CONNECTED = (Phase.ADMITTING, Phase.ACCEPTED)
 SERVED = (Phase.OPEN, Phase.ACCEPTED)
@@ -115,42 +113,46 @@ class Life:
         """Whether python-socketio's emits wait for the frame `connected`."""
         return self._phase in NOT_CONNECTED and not (self.cause and not self.runs_disconnect)
 
+    @property
+    def shares_session(self) -> bool:
+        """The cluster's session can be newer than the copy of a second run, or of a socket that has left."""
+        is_second_run = self.origin is Origin.TAKEN_OVER and self._phase is Phase.RESUMING
+        has_left = self._phase is Phase.ENDED or self.cause in (Cause.REFUSED, *LOST)
+        return (
+            decide("session", "second run" if is_second_run else "other", "ended" if has_left else "connected")
+            == "send"
+        )
 
-def fate(effect: Effect, caller: Life | None = None, target: Life | None = None) -> Fate:
+
+def fate(effect: Effect, caller: Life | None = None, target: Life | None = None) -> Decision:
     """`caller` is the socket whose handler causes the effect. `flotilla_worker` names none, and holds nothing."""
     is_muted = drops_effects()
     is_caller_open = not caller or (caller.phase is Phase.OPEN and not caller.cause)
     # Nearly all effects end here.
     if is_caller_open and not is_muted and (not target or target is caller):
-        return Fate.SEND
-    # A handler that waits for an answer would never end without it.
-    if effect is not Effect.ASK and is_dropped(effect, caller, target, is_muted):
-        return Fate.DROP
+        return "send"
+    if decide(effect, caller_of(effect, caller, target, is_muted), state_of(effect, target)) == "drop":
+        return "drop"
     is_early = (caller and caller.holds) or (target and target.holds)
-    return Fate.HOLD if is_early and effect in (Effect.EMIT, Effect.ASK) else Fate.SEND
+    return "hold" if is_early and effect in ("emit", "ask") else "send"
 
 
-def is_dropped(effect: Effect, caller: Life | None, target: Life | None, is_muted: bool) -> bool:
+def caller_of(effect: Effect, caller: Life | None, target: Life | None, is_muted: bool) -> Caller:
     """`is_muted` is true in `disconnect` of a socket whose client lives on, and in that handler's tasks."""
-    if target and effect is Effect.SHARE:
-        # The cluster's session can be newer than the copy of a second run, or of a socket that has left.
-        is_second_run = target.origin is Origin.TAKEN_OVER and target.phase is Phase.RESUMING
-        return is_second_run or target.phase is Phase.ENDED or target.cause in (Cause.REFUSED, *LOST)
-    if target and effect is Effect.SESSION:
-        # A muted handler may change its own copy, but not the socket that has come back with the next link.
-        return is_muted and target.cause not in LOST
     if is_muted:
-        return True
-    if target and effect is Effect.LEAVE and target.phase in GONE:
-        # The leave could overtake the socket's end, and its user would leave the members without a grace period.
-        return True
-    if target and effect is Effect.DISCONNECT and target.phase is Phase.ENDED:
-        # The link can outlast a handover, which the client must not notice.
-        return target.cause is Cause.HANDED_OVER
+        # That handler may change its own copy of the session, but not the socket that has come back with the next link.
+        return "other" if target and effect == "session" and target.cause in LOST else "stale disconnect"
     if caller and caller.phase in CONNECTING:
         # The first worker has greeted the client. The second run of `connect` may only turn it away.
-        return caller.origin is Origin.TAKEN_OVER and not (effect is Effect.DISCONNECT and target is caller)
-    if caller and caller.is_placed:
-        # With placement, `disconnect` runs at a handover, although the client is still connected.
-        return caller.cause is Cause.HANDED_OVER and caller.phase is not Phase.ENDED
-    return False
+        is_repeated = caller.origin is Origin.TAKEN_OVER and not (effect == "disconnect" and target is caller)
+        return "second run" if is_repeated else "other"
+    # With placement, `disconnect` runs at a handover, although the client is still connected.
+    is_stale = caller and caller.is_placed and caller.cause is Cause.HANDED_OVER and caller.phase is not Phase.ENDED
+    return "stale disconnect" if is_stale else "other"
+
+
+def state_of(effect: Effect, target: Life | None) -> Target:
+    # A leave could overtake the socket's end, and its user would leave the members without a grace period.
+    if target and effect == "leave" and target.phase in GONE:
+        return "ended"
+    return "released" if target and target.phase is Phase.ENDED and target.cause is Cause.HANDED_OVER else "connected"

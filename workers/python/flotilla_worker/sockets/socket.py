@@ -8,6 +8,7 @@ from typing import Any
 from ..calls.confirmations import Confirmation, Confirmations
 from ..calls.questions import Questions
 from ..calls.refusals import ClusterError
+from ..calls.rules import Effect
 from ..data.session import SessionCopy
 from ..data.unsavable_keys import savable_text
 from ..link.connect_frame import Connect
@@ -17,7 +18,7 @@ from ..settings import log
 from .auth import visible_auth
 from .drains import Drains
 from .late_emits import LateEmits
-from .life import GONE, Cause, Effect, Fate, Life, Origin, Phase, fate
+from .life import GONE, Cause, Life, Origin, Phase, fate
 from .recovery_checks import RecoveryChecks
 
 # Seconds that `drain` waits for a socket that has ended.
@@ -57,7 +58,7 @@ class Socket:
         # Grows with each move of this client's placement key. A database can refuse late writes by it.
         self.epoch: int | None = connect.connection.get("epoch")
         self.rooms: set[str] = {connect.sid, *connect.rooms}
-        self._ref = connect.ref(reconnects=False)
+        self._ref = connect.ref(link.outbox, reconnects=False)
         self.data: dict[str, Any] = connect.data
         self.number: int = connect.number
         self.connection_number: int = connect.connection_number
@@ -77,7 +78,7 @@ class Socket:
 
     def emit(self, event: str, *args: object, direct: bool = False) -> None:
         """With `direct`, the packet skips the log. It arrives sooner, but recovery does not replay it."""
-        if fate(Effect.EMIT) is Fate.DROP or (self._life.cause and self._link.late_emits.drops(self._life)):
+        if fate("emit") == "drop" or (self._life.cause and self._link.late_emits.drops(self._life)):
             return
         flags = DIRECT if direct else 0
         payload = self._outbox.packet_limits.check(encode_args((event, *args)), 1 + len(args), self.namespace)
@@ -128,8 +129,8 @@ class Socket:
         self.rooms.difference_update(names)
         return confirmation
 
-    def _change_rooms(self, kind: str, names: list[str]) -> Confirmation:
-        if fate(Effect[kind.upper()], target=self._life) is not Fate.SEND:
+    def _change_rooms(self, kind: Effect, names: list[str]) -> Confirmation:
+        if fate(kind, target=self._life) != "send":
             return Confirmation.immediate()
         if self._outbox.is_closed:
             failure = ClusterError("the link of this socket has ended", "Unreachable") if kind == "join" else None
@@ -158,13 +159,13 @@ class Socket:
     def _write_session(self, values: dict[str, Any], remove: list[str]) -> None:
         if not all(isinstance(key, str) for key in (*values, *remove)):
             raise TypeError("The keys of a session are strings")
-        if fate(Effect.SESSION) is Fate.SEND:
+        if fate("session") == "send":
             self._outbox.write(self._ref.frame("set_session", values, remove))
             self.session_copy.write(values, remove)
 
     def disconnect(self, *, close: bool = False) -> None:
         """Ends the socket, and with `close` its connection too."""
-        if fate(Effect.DISCONNECT, target=self._life) is Fate.DROP:
+        if fate("disconnect", target=self._life) == "drop":
             return
         # After a `disconnect`, the client would get its missed packets at the next attempt.
         if self._link.checks.end(self.number, is_admitted=False):

@@ -11,6 +11,9 @@ import time
 from pathlib import Path
 from typing import Any, NoReturn
 
+from ..calls.outbound import Outbound
+from .role import Role
+
 # The close code for a worker whose turn has come, but whose data is old.
 OLD_DATA = 4410
 # EX_TEMPFAIL of sysexits.h.
@@ -61,7 +64,7 @@ def exit_at_once(code: int, cause: str, log: logging.Logger) -> NoReturn:
 class Takeover:
     """Outlasts the links. Any thread may call it."""
 
-    def __init__(self, is_immediate: bool, log: logging.Logger) -> None:
+    def __init__(self, is_immediate: bool, outbound: Outbound, log: logging.Logger) -> None:
         # Only a link tells the placement. Until then, the variables for standbys stand for "single".
         names = ("FLOTILLA_STANDBY_EMITS", "FLOTILLA_TAKEOVER")
         self.expects_standbys = any(os.environ.get(name, "").strip() for name in names)
@@ -70,35 +73,23 @@ class Takeover:
         self._log = log
         # `takeover` of the last welcome.
         self._kind: str | None = "restart" if self.expects_standbys else None
-        # By the last lease of the present link.
-        self._is_active: bool | None = None
-        self._has_left_as_active = False
+        self._outbound = outbound
 
     def hello(self) -> dict[str, int]:
         return {} if self._is_immediate else {"age_ms": math.ceil((steady_seconds() - STARTED_AT) * 1000)}
 
     def note_link(self, welcome: dict[str, Any]) -> None:
         self._kind = welcome.get("takeover")
-        self._is_active = None
-        self._has_left_as_active = False
-
-    def note_role(self, is_active: bool) -> None:
-        """The active worker loses the key only with its link."""
-        self._is_active = self._is_active or is_active
-
-    def note_release(self) -> None:
-        """The node has confirmed the handover of a worker that stops."""
-        self._has_left_as_active = bool(self._is_active)
 
     @property
     def is_awaited(self) -> bool:
         """Whether the standbys wait for the end of this worker's link, and so for its shutdown code."""
-        return self._kind == "restart" and self._has_left_as_active and not self._is_immediate
+        return self._kind == "restart" and self._outbound.role is Role.RELEASED and not self._is_immediate
 
     @property
     def may_have_old_data(self) -> bool:
-        is_guarded = self._kind == "restart" or (self._kind == "warn" and self._is_active is False)
-        return is_guarded and not self._has_left_as_active and not self._is_immediate
+        is_guarded = self._kind == "restart" or (self._kind == "warn" and self._outbound.role is Role.STANDBY)
+        return is_guarded and self._outbound.role is not Role.RELEASED and not self._is_immediate
 
     def exit_if_old(self) -> None:
         """Called after the handover of a process that will exit."""

@@ -1,0 +1,220 @@
+// Owns the outgoing calls of a worker: numbers them, holds them without a link, and resends the unacknowledged ones.
+// It does no I/O. See "Calls that outlive a link" in PROTOCOL.md. `outbound.py` passes the same transcripts.
+"use strict";
+
+const { randomUUID } = require("node:crypto");
+const { frameBytes } = require("../link/link");
+const { decide } = require("./rules");
+const { Role, nextRole } = require("../standby/role");
+
+/** @import { Caller, Effect, Target } from "./rules" */
+/**
+ * @typedef {Pick<import("../link/link").Link, "isOpen" | "isImmediate" | "write">} Link
+ * @typedef {{ namespace: string, id: string, claim: string | null, link: Link }} SocketRef
+ */
+
+/** Only effects and removals get a sequence number. A removal is a leave or a disconnect. */
+const Kind = { TRANSIENT: 0, EFFECT: 1, REMOVAL: 2, SERVER_EVENT: 3 };
+
+/** Limits the held and the unacknowledged calls together, unless a healthy link is open. */
+const MAX_BYTES = 16 * 1024 * 1024;
+/** Removals may exceed the limit by this much, because a lost removal lets a removed user read on. */
+const RESERVE_BYTES = 4 * 1024 * 1024;
+const FULL = "16 MiB of calls are waiting for a node of FLOTILLA_URL. Further emits and joins are dropped";
+const FENCED = "16 MiB of calls are waiting for a node that has no quorum. Further emits and joins may be lost";
+const RESERVE_FULL = "The reserve of 4 MiB for leaves and disconnects is full, too. Further ones may be lost";
+const UNACKNOWLEDGED = "emits or changes may be lost, because this worker stops before the cluster has confirmed them";
+const NO_LINK = "queued emits or changes are lost, because this worker has no link. List several nodes in FLOTILLA_URL";
+const NOT_ACTIVE =
+  "queued emits or changes were not sent, because this worker was not the active worker when it stopped. " +
+  "Emit before the close handlers end, and let timers check io.isActive()";
+
+/** @param {number} kind */
+const isNumbered = (kind) => kind === Kind.EFFECT || kind === Kind.REMOVAL;
+
+/** @type {(frame: string, socket: SocketRef) => string} Replaces the socket's number, which is valid only on its link. */
+const withSocketName = (frame, { namespace, id, claim }) =>
+  frame.replace(/,\d+/, () => `,${JSON.stringify([namespace, id, claim])}`);
+
+class Outbound {
+  /** @type {import("../standby/role").RoleName} */
+  role = Role.UNKNOWN;
+  /** Whether the last `welcome` had the placement "single". */
+  isSingle = false;
+  /** The calls and frames that were dropped since the last report to a node. */
+  dropped = 0;
+  /** @type {Link | undefined} */
+  #link;
+  #hasLinkFailed = false;
+  #isFenced = false;
+  #process = randomUUID();
+  #linkCount = 0;
+  #lastSequence = 0;
+  // The unacknowledged calls, with one list per field. One object per call costs a dense series of emits 5% more CPU time.
+  /** @type {{ frames: string[], attachments: (readonly Buffer[])[], sockets: (SocketRef | undefined)[], sizes: number[] }} */
+  #unacknowledged = { frames: [], attachments: [], sockets: [], sizes: [] };
+  #unacknowledgedBytes = 0;
+  /** @type {{ frame: string, attachments: readonly Buffer[], kind: number }[]} the calls that wait for a link or a role */
+  #held = [];
+  #heldBytes = 0;
+  /** @type {number | undefined} the bytes of removals beyond the limit, or nothing if no call has met the limit */
+  #usedReserve;
+  #mutesStandby;
+  #warn;
+
+  /**
+   * @param {boolean} mutesStandby false if the calls of a standby reach the cluster
+   * @param {(message: string) => void} warn
+   */
+  constructor(mutesStandby, warn) {
+    this.#mutesStandby = mutesStandby;
+    this.#warn = warn;
+  }
+
+  get heldCalls() {
+    return this.#held.length;
+  }
+
+  /** @type {(effect: Effect, caller?: Caller, target?: Target) => import("./rules").Decision} */
+  decide(effect, caller = "other", target = "cluster") {
+    const role = this.isSingle && this.#mutesStandby ? this.role : Role.ACTIVE;
+    return decide(effect, caller, target, role, this.#link?.isOpen === true);
+  }
+
+  /**
+   * Sends or holds a call. It returns false if the call was dropped. `socket` is needed if the frame has its number.
+   * @type {(frame: string, attachments: readonly Buffer[], kind: number, socket?: SocketRef) => boolean}
+   */
+  send(frame, attachments, kind, socket) {
+    if (socket && !socket.link.isOpen) return this.#addForResend(frame, attachments, kind, socket);
+    const decision = socket ? "send" : this.decide(kind === Kind.SERVER_EVENT ? "server event" : "emit");
+    if (decision !== "send") return decision === "hold" && this.hold(frame, attachments, kind);
+    // The next worker would repeat an immediate effect, so this worker must not resend it.
+    const isImmediate = kind === Kind.EFFECT && this.#link?.isImmediate;
+    return this.#write(frame, attachments, isImmediate ? Kind.TRANSIENT : kind, socket);
+  }
+
+  /** @type {(frame: string, attachments: readonly Buffer[], kind: number, index?: number) => boolean} */
+  hold(frame, attachments, kind, index = this.#held.length) {
+    const bytes = frameBytes(frame, attachments);
+    if (!this.#hasRoom(kind, bytes, FULL)) return false;
+    this.#held.splice(index, 0, { frame, attachments, kind });
+    this.#heldBytes += bytes;
+    return true;
+  }
+
+  /** @type {Outbound["send"]} */
+  #write(frame, attachments, kind, socket) {
+    const hasNumber =
+      isNumbered(kind) && (!this.#isFenced || this.#hasRoom(kind, frameBytes(frame, attachments), FENCED));
+    const bytes = this.#link?.write(frame, attachments, hasNumber ? this.#lastSequence + 1 : 0) ?? 0;
+    if (hasNumber && bytes > 0) this.#addUnacknowledged(frame, attachments, bytes, socket);
+    return bytes > 0;
+  }
+
+  /** @type {Outbound["send"]} For a socket whose link has just closed. The next link resends the call. */
+  #addForResend(frame, attachments, kind, socket) {
+    const bytes = frameBytes(frame, attachments);
+    if (!this.#hasRoom(kind, bytes, FULL)) return false;
+    // The call must not overtake held calls.
+    for (const call of this.isSingle && this.#mutesStandby ? [] : this.#takeHeld()) {
+      if (!isNumbered(call.kind)) this.hold(call.frame, call.attachments, call.kind);
+      else this.#addUnacknowledged(call.frame, call.attachments, frameBytes(call.frame, call.attachments));
+    }
+    this.#addUnacknowledged(frame, attachments, bytes, socket);
+    return true;
+  }
+
+  /** @type {(frame: string, attachments: readonly Buffer[], bytes: number, socket?: SocketRef) => void} */
+  #addUnacknowledged(frame, attachments, bytes, socket) {
+    const calls = this.#unacknowledged;
+    calls.frames.push(frame);
+    calls.attachments.push(attachments);
+    calls.sockets.push(socket);
+    calls.sizes.push(bytes);
+    this.#unacknowledgedBytes += bytes;
+    this.#lastSequence += 1;
+  }
+
+  /**
+   * The reserve has its own count, because a healthy link may have left any amount of unacknowledged calls.
+   * @type {(kind: number, bytes: number, warning: string) => boolean}
+   */
+  #hasRoom(kind, bytes, warning) {
+    const isHealthy = this.#link?.isOpen && !this.#isFenced;
+    if (this.#heldBytes + (isHealthy ? 0 : this.#unacknowledgedBytes) <= MAX_BYTES) {
+      this.#usedReserve = undefined;
+      return true;
+    }
+    if (this.#usedReserve === undefined) this.#warn(warning);
+    this.#usedReserve ??= 0;
+    const fits = kind === Kind.REMOVAL && this.#usedReserve <= RESERVE_BYTES;
+    if (fits && (this.#usedReserve += bytes) > RESERVE_BYTES) this.#warn(RESERVE_FULL);
+    if (!fits && warning === FULL) this.dropped += 1;
+    return fits;
+  }
+
+  #takeHeld() {
+    this.#heldBytes = 0;
+    return this.#held.splice(0);
+  }
+
+  /** Returns the field `calls` for the hello of a new link. */
+  nextHello() {
+    return { process: this.#process, link: ++this.#linkCount, sent: this.#lastSequence };
+  }
+
+  /** @type {(welcome: Pick<import("../link/frames").Welcome, "settled" | "placement">, link: Link) => void} */
+  beginLink({ settled, placement }, link) {
+    this.#link = link;
+    this.#hasLinkFailed = false;
+    this.#usedReserve = undefined;
+    this.acknowledge(settled);
+    const { frames, attachments, sockets } = this.#unacknowledged;
+    for (const [index, frame] of frames.entries()) {
+      const sequence = this.#lastSequence - frames.length + 1 + index;
+      link.write(sockets[index] ? withSocketName(frame, sockets[index]) : frame, attachments[index], sequence);
+    }
+    this.isSingle = placement === "single";
+    this.role = nextRole(this.role, "reset");
+    this.changeRole(this.isSingle ? "reset" : "activate");
+  }
+
+  /** Called when the link has ended without a handover. */
+  failLink() {
+    this.#hasLinkFailed = true;
+    this.changeRole("reset");
+  }
+
+  /** @param {number} sequence of the last committed call. Only a node with a lease reports it */
+  acknowledge(sequence) {
+    this.#isFenced = false;
+    const calls = this.#unacknowledged;
+    const count = Math.max(calls.frames.length - (this.#lastSequence - sequence), 0);
+    for (const bytes of calls.sizes.splice(0, count)) this.#unacknowledgedBytes -= bytes;
+    for (const list of [calls.frames, calls.attachments, calls.sockets]) list.splice(0, count);
+  }
+
+  /** Called at the frame `fenced`: the node has no lease, so it commits nothing. */
+  fence() {
+    this.#isFenced = true;
+  }
+
+  /** @param {import("../standby/role").RoleEvent} event after which the held calls may leave, or are dropped */
+  changeRole(event) {
+    this.role = nextRole(this.role, event);
+    const decision = this.decide("emit");
+    if (this.#held.length === 0 || decision === "hold" || !this.#link?.isOpen) return;
+    for (const { frame, attachments, kind } of this.#takeHeld())
+      if (decision === "send" || kind === Kind.SERVER_EVENT) this.#write(frame, attachments, kind);
+  }
+
+  /** Describes the calls that are lost if the worker stops now. A healthy node still commits the unacknowledged ones. */
+  losses() {
+    const inDoubt = this.#isFenced || this.#hasLinkFailed ? this.#unacknowledged.frames.length : 0;
+    const held = `${this.#held.length} ${this.isSingle && this.#mutesStandby ? NOT_ACTIVE : NO_LINK}`;
+    return [...(this.#held.length > 0 ? [held] : []), ...(inDoubt > 0 ? [`${inDoubt} ${UNACKNOWLEDGED}`] : [])];
+  }
+}
+
+module.exports = { Kind, Outbound };

@@ -1,0 +1,230 @@
+"""Owns the outgoing calls of a worker: numbers them, holds them without a link, and resends the unacknowledged ones.
+
+It does no I/O. See "Calls that outlive a link" in PROTOCOL.md. `outbound.js` passes the same transcripts.
+"""
+
+import logging
+import os
+import threading
+from collections import deque
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from ..link.payload import EFFECT, REMOVAL, TRANSIENT, Payload, to_json
+from ..standby.role import Role, RoleEvent, next_role
+from .rules import Caller, Decision, Effect, Target, decide
+
+if TYPE_CHECKING:
+    from ..link.outbox import Outbox
+
+# Limits the held and the unacknowledged calls together, unless a healthy link is open.
+MAX_BYTES = 16 * 2**20
+# Removals may exceed the limit by this much, because a lost removal lets a removed user read on.
+RESERVE_BYTES = 4 * 2**20
+FULL = "16 MiB of calls are waiting for a node of FLOTILLA_URL. Further emits and joins are dropped"
+FENCED = "16 MiB of calls are waiting for a node that has no quorum. Further emits and joins may be lost"
+RESERVE_FULL = "the reserve of 4 MiB for leaves and disconnects is full, too. Further ones may be lost"
+UNACKNOWLEDGED = "emits or changes may be lost, because this worker stops before the cluster has confirmed them"
+NO_LINK = "queued emits or changes are lost, because this worker has no link. List several nodes in FLOTILLA_URL"
+NOT_ACTIVE = (
+    "queued emits or changes were not sent, because this worker was not the active worker when it stopped. "
+    "Emit before the disconnect handlers end, and let timers check is_active()"
+)
+LOST = (
+    "an emit or a change is lost, because this worker has stopped and has no link. Without placement, the link stays "
+    "from SIGTERM to the exit. Otherwise use an Emitter for such calls"
+)
+
+
+def with_socket_name(frame: Payload) -> Payload:
+    """Replaces the socket's number, which is valid only on its link. It is the first number in the frame."""
+    if not frame.socket:
+        return frame
+    return Payload(frame.text.replace(str(frame.socket.number), to_json(frame.socket.name), 1), *frame[1:3])
+
+
+class Outbound:
+    """Any thread may call it. `mutes_standby` is false if the calls of a standby reach the cluster."""
+
+    def __init__(self, mutes_standby: bool, log: logging.Logger) -> None:
+        self.role = Role.UNKNOWN
+        # Whether the last `welcome` had the placement "single".
+        self.is_single = False
+        self.is_stopped = False
+        # The calls and frames that were dropped since the last report to a node.
+        self.dropped = 0
+        # Also guards the outbox. A signal handler can emit while its thread holds the lock.
+        self.lock = threading.RLock()
+        self._link: Outbox | None = None
+        # The calls that wait for a link or a role.
+        self.held: list[Payload] = []
+        self._held_bytes = 0
+        # The bytes of removals beyond the limit, or `None` if no call has met the limit.
+        self._used_reserve: int | None = None
+        self._reported: set[str] = set()
+        self._mutes_standby = mutes_standby
+        self._log = log
+        self._begin_process()
+
+    def _begin_process(self) -> None:
+        self._pid = os.getpid()
+        self._process = os.urandom(16).hex()
+        self._link_count = self._last_sequence = self._unacknowledged_bytes = 0
+        self._has_link_failed = self._is_fenced = False
+        self._unacknowledged = deque[tuple[Payload, int]]()
+
+    @property
+    def is_linked(self) -> bool:
+        return self._link is not None and not self._link.is_closed
+
+    @property
+    def is_muted(self) -> bool:
+        return self.role is Role.STANDBY and self._mutes_standby
+
+    @property
+    def is_full(self) -> bool:
+        is_healthy = self.is_linked and not self._is_fenced
+        return self._held_bytes + (0 if is_healthy else self._unacknowledged_bytes) > MAX_BYTES
+
+    def decide(self, effect: Effect, caller: Caller = "other", target: Target = "cluster") -> Decision:
+        role = self.role if self.is_single and self._mutes_standby else Role.ACTIVE
+        return decide(effect, caller, target, role, self._link is not None and not self._link.is_closed)
+
+    def send(self, frame: Payload, is_immediate: bool = False) -> bool:
+        """Sends or holds a call. Returns false if it was dropped. `is_immediate` is for effects that no job writes."""
+        with self.lock:
+            link, socket = self._link, frame.socket
+            if socket and socket.link.is_closed:
+                return self._add_for_resend(frame)
+            decision = "send" if socket else self.decide("emit")
+            if decision != "send" or not link:
+                return decision == "hold" and self.hold(frame)
+            # The next worker would repeat an immediate effect. Its `done` cannot leave while the lock is held.
+            is_immediate = frame.kind == EFFECT and (is_immediate or link.is_immediate())
+            is_first = self._write(link, frame, TRANSIENT if is_immediate else frame.kind)
+        if is_first:
+            link.wake()
+        return True
+
+    def hold(self, frame: Payload) -> bool:
+        self.report_loss()
+        if has_room := self._has_room(frame, FULL):
+            self.held.append(frame)
+            self._held_bytes += frame.size
+        return has_room
+
+    def _write(self, link: "Outbox", frame: Payload, kind: int) -> bool:
+        size = link.check(frame)
+        if kind == TRANSIENT or (self._is_fenced and not self._has_room(frame, FENCED)):
+            return link.append(frame, size, 0)
+        return link.append(frame, size, self._add_unacknowledged(frame, size))
+
+    def _add_for_resend(self, frame: Payload) -> bool:
+        """For a socket whose link has just closed. The next link resends the call."""
+        if not self._has_room(frame, FULL):
+            return False
+        # The call must not overtake held calls.
+        for call in [*([] if self.is_single and self._mutes_standby else self._take_held()), frame]:
+            if call.kind == TRANSIENT:
+                self.hold(call)
+            else:
+                self._add_unacknowledged(call, call.size)
+        return True
+
+    def _add_unacknowledged(self, frame: Payload, size: int) -> int:
+        self._unacknowledged.append((frame, size))
+        self._unacknowledged_bytes += size
+        self._last_sequence += 1
+        return self._last_sequence
+
+    def _has_room(self, frame: Payload, warning: str) -> bool:
+        """The reserve has its own count, because a healthy link may have left any amount of unacknowledged calls."""
+        if not self.is_full:
+            self._used_reserve = None
+            return True
+        if self._used_reserve is None:
+            self._used_reserve = 0
+            self._log.warning(warning)
+        if frame.kind != REMOVAL or self._used_reserve > RESERVE_BYTES:
+            self.dropped += warning is FULL
+            return False
+        self._used_reserve += frame.size
+        if self._used_reserve > RESERVE_BYTES:
+            self._log.warning(RESERVE_FULL)
+        return True
+
+    def _take_held(self) -> list[Payload]:
+        held, self.held, self._held_bytes = self.held, [], 0
+        return held
+
+    def next_hello(self) -> dict[str, object]:
+        """Returns the field `calls` for the hello of a new link."""
+        if self._pid != os.getpid():
+            self._begin_process()
+        self._link_count += 1
+        return {"process": self._process, "link": self._link_count, "sent": self._last_sequence}
+
+    def begin_link(self, welcome: Mapping[str, Any], link: "Outbox") -> None:
+        with self.lock:
+            self._link, self._has_link_failed, self._used_reserve = link, False, None
+            self.acknowledge(welcome["settled"])
+            first = self._last_sequence - len(self._unacknowledged) + 1
+            for sequence, (frame, _) in enumerate(self._unacknowledged, first):
+                if link.fits(named := with_socket_name(frame)):
+                    link.append(named, named.size, sequence)
+            self.is_single = welcome.get("placement") == "single"
+            self.role = next_role(self.role, "reset")
+            self.change_role("reset" if self.is_single else "activate")
+
+    def fail_link(self, is_released: bool = False) -> None:
+        """Called when the link has failed. `is_released` says that the node had confirmed a handover before."""
+        self._has_link_failed = True
+        if not is_released:
+            self.change_role("reset")
+
+    def acknowledge(self, sequence: int) -> None:
+        """Takes the number of the last committed call. Only a node with a lease reports it."""
+        with self.lock:
+            self._is_fenced = False
+            while len(self._unacknowledged) > max(self._last_sequence - sequence, 0):
+                self._unacknowledged_bytes -= self._unacknowledged.popleft()[1]
+
+    def fence(self) -> None:
+        """Called at the frame `fenced`: the node has no lease, so it commits nothing."""
+        self._is_fenced = True
+
+    def change_role(self, event: RoleEvent) -> None:
+        """The held calls may then leave, or are dropped. The link writes at the end of its turn."""
+        with self.lock:
+            self.role = next_role(self.role, event)
+            if self.held and self._link and self.is_linked and (decision := self.decide("emit")) != "hold":
+                for frame in self._take_held():
+                    if decision == "send" and self._link.fits(frame):
+                        self._write(self._link, frame, frame.kind)
+
+    def unacknowledged_removals(self) -> set[str]:
+        with self.lock:
+            return {frame.text for frame, _ in self._unacknowledged if frame.kind == REMOVAL}
+
+    def losses(self) -> list[str]:
+        """Describes the calls that are lost if the worker stops now. A healthy node still commits the sent ones."""
+        is_in_doubt = (self._is_fenced or self._has_link_failed) and self._pid == os.getpid()
+        held = NOT_ACTIVE if self.is_single and self._mutes_standby else NO_LINK
+        counts = {held: len(self.held), UNACKNOWLEDGED: len(self._unacknowledged) * is_in_doubt}
+        return [f"{count} {text}" for text, count in counts.items() if count]
+
+    def note_stop(self) -> None:
+        self.is_stopped = True
+        for loss in self.losses():
+            self._warn_once(loss)
+        if self._link and self._link.has_lost_calls and not self.held:
+            self.report_loss()
+
+    def report_loss(self) -> None:
+        if self.is_stopped:
+            self._warn_once(LOST)
+
+    def _warn_once(self, message: str) -> None:
+        if message not in self._reported:
+            self._reported.add(message)
+            self._log.warning(message)

@@ -1,0 +1,43 @@
+"""The rules that decide whether a call of the application is sent, held or dropped. `rules.js` has the same ones."""
+
+from typing import Literal
+
+from ..standby.role import Role
+
+# "ask" is an ack, or an emit that wants one.
+Effect = Literal["emit", "ask", "join", "leave", "session", "disconnect", "server event"]
+Caller = Literal["other", "stale disconnect", "second run"]
+# "cluster" stands for rooms and other workers. The other values are states of one socket: a stopping worker has
+# handed a "released" socket over, and that socket becomes "overdue" at the end of the drain timeout.
+Target = Literal["cluster", "connected", "released", "overdue", "key moved", "ended"]
+Decision = Literal["send", "hold", "drop"]
+
+
+def decide(
+    effect: Effect, caller: Caller, target: Target, role: Role = Role.ACTIVE, is_linked: bool = True
+) -> Decision:
+    # After a handover, the client of a `disconnect` handler is still connected, so nobody may hear that it has left.
+    if caller == "stale disconnect" and effect != "ask":
+        return "drop"
+    # The second run of a `connect` handler would restore what the backend has removed since the first run.
+    if caller == "second run" and effect != "ask":
+        return "drop"
+    if target == "connected":
+        return "send"
+    if target == "ended":
+        return "drop"
+    # With placement, another worker has the socket's key, so this worker's memory may be stale.
+    if target == "key moved":
+        return "drop"
+    # Shutdown code disconnects the sockets that it remembers, which must not undo their handover.
+    if target in ("released", "overdue") and effect == "disconnect":
+        return "drop"
+    # The timers of a stopped worker would duplicate the emits of the next worker.
+    if target == "overdue" and effect == "emit":
+        return "drop"
+    if effect == "server event":
+        return "send" if is_linked else "hold"
+    # The timers of a standby would duplicate the calls of the active worker.
+    if role is Role.STANDBY:
+        return "drop"
+    return "send" if role is Role.ACTIVE and is_linked else "hold"

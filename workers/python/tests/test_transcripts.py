@@ -1,0 +1,84 @@
+"""Runs the transcripts against `Outbound`. `workers/test/link/transcripts.test.mjs` describes their format."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from flotilla_worker.calls.outbound import Outbound
+from flotilla_worker.link import payload
+from flotilla_worker.link.outbox import Outbox
+from flotilla_worker.settings import log
+
+TRANSCRIPTS = json.loads((Path(__file__).parents[2] / "test/link/transcripts.json").read_text())
+CALLS = {"emit": "effect", "send": "effect", "join": "effect", "leave": "removal", "sockets_leave": "removal"}
+
+
+def assert_contain(texts, parts):
+    assert len(texts) == len(parts), texts
+    assert all(part in text for text, part in zip(texts, parts, strict=True)), texts
+
+
+class Player:
+    def __init__(self):
+        self.outbound = Outbound(True, log)
+        self.link = None
+        self.sockets = {}
+
+    def take_frames(self):
+        messages = self.link.take_messages(0) if self.link else []
+        frames, words = [], []
+        for item in [item for message, _size in messages for item in json.loads(message[0])[1:]]:
+            words += [item] if isinstance(item, int) else item[:-1]
+            if isinstance(item, list):
+                frames.append(" ".join(",".join(word) if isinstance(word, list) else str(word) for word in words))
+                words = []
+        return frames
+
+    def call(self, name, step):
+        number = step.get("socket")
+        if number and number not in self.sockets:
+            self.sockets[number] = payload.SocketRef(self.link, number, ("/", f"s{number}", "claim"), True, False)
+        text = payload.to_json(
+            [name, *([number] if number else []), step[name], "x" * step.get("mebibytes", 0) * 2**20]
+        )
+        kind = getattr(payload, step.get("kind", CALLS[name]).upper())
+        self.outbound.send(payload.Payload(text, (), kind, self.sockets.get(number)), step.get("immediate", False))
+
+    def play(self, step):
+        outbound = self.outbound
+        match next(iter(step.items())):
+            case name, _ if name in CALLS:
+                self.call(name, step)
+            case "hello", fields:
+                assert outbound.next_hello().items() >= fields.items()
+            case "welcome", welcome:
+                self.link = Outbox(2**30, wake=lambda: None, outbound=outbound, calling_job=lambda: 0)
+                outbound.begin_link(welcome, self.link)
+            case "settled", sequence:
+                outbound.acknowledge(sequence)
+            case "fenced", _:
+                outbound.fence()
+            case "lose link", _:
+                self.link.close()
+                outbound.fail_link()
+            case "event", event:
+                outbound.change_role(event)
+            case "losses", parts:
+                assert_contain(outbound.losses(), parts)
+            case "decide", [*facts, decision]:
+                assert outbound.decide(*facts) == decision, facts
+            case _:
+                pytest.fail(f"unknown step: {step}")
+
+
+@pytest.mark.parametrize("name", TRANSCRIPTS)
+def test_transcript(name, caplog):
+    player = Player()
+    for step in TRANSCRIPTS[name]:
+        caplog.clear()
+        player.play(step)
+        assert player.take_frames() == step.get("frames", []), step
+        assert_contain(caplog.messages, step.get("warnings", []))
+        assert player.outbound.role == step.get("role", player.outbound.role), step
+        assert player.outbound.dropped == step.get("dropped", player.outbound.dropped), step

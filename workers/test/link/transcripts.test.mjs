@@ -1,0 +1,74 @@
+// Runs transcripts.json against `Outbound` of the Node.js package. test_transcripts.py does the same for Python.
+// Each step is one input. It must cause exactly its `frames` and `warnings`, and leave its `role` and `dropped`.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Kind, Outbound } from "../../node/lib/calls/outbound.js";
+import transcripts from "./transcripts.json" with { type: "json" };
+
+const CALLS = { emit: "effect", send: "effect", join: "effect", leave: "removal", sockets_leave: "removal" };
+
+/** @type {(texts: string[], parts: string[]) => void} */
+function assertContain(texts, parts) {
+  assert.deepEqual(
+    texts.map((text, index) => (text.includes(parts[index]) ? parts[index] : text)),
+    parts,
+  );
+}
+
+class Player {
+  frames = [];
+  warnings = [];
+  outbound = new Outbound(true, (message) => this.warnings.push(message));
+  sockets = new Map();
+
+  write = (frame, _attachments, sequence) => {
+    this.frames.push([...(sequence ? [sequence] : []), ...JSON.parse(frame).slice(0, -1)].join(" "));
+    return frame.length;
+  };
+
+  call(name, step) {
+    const { socket: number, mebibytes = 0, kind = CALLS[name], immediate = false } = step;
+    if (number && !this.sockets.has(number))
+      this.sockets.set(number, { namespace: "/", id: `s${number}`, claim: "claim", link: this.link });
+    if (this.link) this.link.isImmediate = immediate;
+    const frame = JSON.stringify([name, ...(number ? [number] : []), step[name], "x".repeat(mebibytes * 2 ** 20)]);
+    this.outbound.send(frame, [], Kind[kind.toUpperCase()], this.sockets.get(number));
+  }
+
+  play(step) {
+    const { outbound } = this;
+    const [[input, value]] = Object.entries(step);
+    if (input in CALLS) return this.call(input, step);
+    const inputs = {
+      hello: () => assert.partialDeepStrictEqual(outbound.nextHello(), value),
+      welcome: () => outbound.beginLink(value, (this.link = { isOpen: true, write: this.write })),
+      settled: () => outbound.acknowledge(value),
+      fenced: () => outbound.fence(),
+      "lose link": () => {
+        this.link.isOpen = false;
+        outbound.failLink();
+      },
+      event: () => outbound.changeRole(value),
+      losses: () => assertContain(outbound.losses(), value),
+      decide: () => assert.equal(outbound.decide(...value.slice(0, 3)), value[3], String(value)),
+    };
+    inputs[input]();
+  }
+}
+
+for (const [name, steps] of Object.entries(transcripts)) {
+  test(name, () => {
+    const player = new Player();
+    for (const step of steps) {
+      player.play(step);
+      const { role, dropped } = player.outbound;
+      const { frames = [], warnings = [], ...state } = step;
+      assert.deepEqual(
+        { ...state, role, dropped, frames: player.frames.splice(0) },
+        { role, dropped, ...state, frames },
+      );
+      assertContain(player.warnings.splice(0), warnings);
+    }
+  });
+}
