@@ -42,6 +42,7 @@ EVERYTHING = POD_VALUES | {
 
 # `helm template` generates no secrets.
 EXISTING = "--set=existingSecret=mine"
+OLDEST_KUBERNETES = "--kube-version=1.28.0"
 OWN_SECRET = {"mine": dict.fromkeys(["cluster-secret", "gateway-key", "push-key", "auth-secret", "webhook-secret"], "m" * 32)}
 
 
@@ -58,7 +59,7 @@ class Chart(unittest.TestCase):
         self.assertIn("0 chart(s) failed", helm("lint", "--strict", CHART, values=EVERYTHING))
 
     def test_objects_fit_the_schemas(self):
-        for name, each in rendered(EVERYTHING).items():
+        for name, each in rendered(EVERYTHING | {"dashboards": {"enabled": True}}, OLDEST_KUBERNETES).items():
             with self.subTest(name):
                 kubernetes_validate.validate(each, "1.28", strict=True)
 
@@ -76,7 +77,7 @@ class Chart(unittest.TestCase):
             self.assertIn(f"{kind} {re.fullmatch('default-(.*)@kubernetescrd', reference)[1]}", objects)
 
     def test_printed_values_protect_the_workers(self):
-        objects = rendered(printed_values(), EXISTING, "--set=workers.port=8080")
+        objects = rendered(printed_values(), EXISTING, OLDEST_KUBERNETES, "--set=workers.port=8080")
         spec, budget = pod(objects, "Deployment flotilla-workers"), objects["PodDisruptionBudget flotilla-workers"]["spec"]
         selector = objects["Deployment flotilla-workers"]["spec"]["selector"]
         self.assertEqual(budget, {"maxUnavailable": 1, "unhealthyPodEvictionPolicy": "AlwaysAllow", "selector": selector})
@@ -87,6 +88,35 @@ class Chart(unittest.TestCase):
         self.assertEqual(container["readinessProbe"], {"tcpSocket": {"port": "http"}})
         for each in objects.values():
             kubernetes_validate.validate(each, "1.28", strict=True)
+
+    def test_worker_with_a_port_waits_before_it_stops_and_keeps_its_time_to_drain(self):
+        for workers, flags, hook, grace in [
+            ({"port": 8080}, [], {"sleep": {"seconds": 5}}, 35),
+            ({"port": 8080}, ["--kube-version=v1.30.2-eks-1"], {"sleep": {"seconds": 5}}, 35),
+            ({"port": 8080}, [OLDEST_KUBERNETES], {"exec": {"command": ["sleep", "5"]}}, 35),
+            ({"port": 8080, "preStopSeconds": 40, "terminationGracePeriodSeconds": "20"}, [], {"sleep": {"seconds": 40}}, 60),
+            ({"port": 8080, "preStopSeconds": 0}, [], None, 30),
+            ({"port": 8080, "strategy": "Recreate"}, [], None, 30),
+            ({}, [], None, 30),
+        ]:
+            with self.subTest(workers, flags=flags):
+                spec = pod(rendered({"workers": WORKERS | workers}, EXISTING, *flags), "Deployment flotilla-workers")
+                self.assertEqual(spec["containers"][0].get("lifecycle"), hook and {"preStop": hook})
+                self.assertEqual(spec["terminationGracePeriodSeconds"], grace)
+
+    def test_workers_get_the_liveness_probe_of_the_guide(self):
+        (container,) = pod(self.objects_of_the_guide(), "Deployment flotilla-workers")["containers"]
+        self.assertEqual(container["livenessProbe"]["httpGet"], {"path": "/health", "port": container["ports"][0]["name"]})
+
+    def test_dashboards_are_those_of_the_grafana_directory(self):
+        wanted = {f"flotilla-{path.name}": path.read_text() for path in (DEPLOY / "grafana").glob("*.json")}
+        found = self.objects_of_the_guide()["ConfigMap flotilla-dashboards"]
+        self.assertTrue(found["data"] == wanted, "run: cp deploy/grafana/*.json deploy/helm/flotilla/dashboards/")
+        self.assertEqual(found["metadata"]["labels"]["grafana_dashboard"], "1")
+        own = {"labels": {"dashboard": "yes"}, "annotations": {"grafana_folder": "Chat"}, "namespace": "monitoring"}
+        metadata = rendered({"dashboards": {"enabled": True} | own}, EXISTING)["ConfigMap flotilla-dashboards"]["metadata"]
+        metadata["labels"] = {name: value for name, value in metadata["labels"].items() if "/" not in name}
+        self.assertEqual(metadata, own | {"name": "flotilla-dashboards"})
 
     def test_values_for_one_process_recreate_one_worker_with_its_volume(self):
         objects = self.objects_of_the_guide()
@@ -129,6 +159,7 @@ class Chart(unittest.TestCase):
         (defaults,) = documents(Path(released) / "values.yaml")
         # With --reuse-values at each upgrade, all keys are absent that the chart has gained since the installation.
         del defaults["program"], defaults["httpRoute"], defaults["extraObjects"]
+        defaults["workers"]["replicas"] = 3
         for name in ("linkProbe", "disruptionBudget", "spread", "strategy", "trafficDistribution"):
             del defaults["workers"][name]
         chart = shutil.copytree(CHART, Path(self.enterContext(tempfile.TemporaryDirectory())) / "flotilla")
@@ -399,7 +430,8 @@ class Chart(unittest.TestCase):
         chart = released_chart(self.enterContext(tempfile.TemporaryDirectory()))
         for values in ({"clusterSecret": "c" * 32}, EVERYTHING, {"existingSecret": "mine", "workers": WORKERS}):
             values = values | {"image": {"tag": "mine"}}
-            old, new = rendered(values, chart=chart), rendered(values)
+            # The last release has no preStop hook.
+            old, new = rendered(values, chart=chart), rendered(values, "--set=workers.preStopSeconds=0")
             self.assertEqual(set(new), set(old))
             for owner in {"StatefulSet flotilla", "Deployment flotilla-workers"} & set(old):
                 self.assertEqual(pod(new, owner), pod(old, owner))

@@ -68,9 +68,9 @@ def created_secret(command):
     return words[words.index("generic") + 1], content
 
 
-def instructions():
-    """The instructions of the Dockerfile with their arguments, a list for each stage."""
-    text = re.sub(r"^#.*\n", "", (DEPLOY / "Dockerfile").read_text(), flags=re.MULTILINE)
+def instructions(dockerfile=None):
+    """The instructions of a Dockerfile's text with their arguments, a list for each stage. By default, those of the node's image."""
+    text = re.sub(r"^#.*\n", "", dockerfile or (DEPLOY / "Dockerfile").read_text(), flags=re.MULTILINE)
     stages = []
     for line in text.replace("\\\n", " ").splitlines():
         if line.strip():

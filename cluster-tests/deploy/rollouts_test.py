@@ -211,7 +211,7 @@ class Rollouts(unittest.TestCase):
             return sorted(requests.get(f"{pod}/socket.io/active", timeout=60).status_code for pod in pods()) == [200, 503]
 
         for tag in ("1", "2"):
-            workers = {"enabled": True, "port": 8080, "image": {"repository": "feathers", "tag": tag}}
+            workers = {"enabled": True, "replicas": 2, "port": 8080, "image": {"repository": "feathers", "tag": tag}}
             workers["extraEnv"] = [{"name": "FLOTILLA_TAKEOVER", "value": "immediate"}]
             self.roll_out({"replicas": 1, "workers": workers, "settings": {"gateway.placement": "single"}})
             until("the rollout of the workers", has_rolled_out)
@@ -234,22 +234,22 @@ class Rollouts(unittest.TestCase):
             return sorted(running.is_ready for running in workers().values())
 
         deploy("chat")
-        until("two ready workers", lambda: readiness() == [True, True])
+        until("three ready workers", lambda: readiness() == [True] * 3)
         old = workers()
 
         # A worker without the probe would be ready at the step after its start.
         deploy("hangs")
-        until("the new worker", lambda: len(workers()) == 3)
+        until("the new worker", lambda: len(workers()) == 4)
         client, events = self.connect(0, {"name": "Ann"})
         self.assertEqual(events.get(timeout=60)[:2], ("notice", "Ann joined"))
         client.disconnect()
-        self.assertEqual(readiness(), [False, True, True])
+        self.assertEqual(readiness(), [False, True, True, True])
         deploy("chat")
         until("the end of the bad worker", lambda: workers() == old)
 
         deploy("chat", nodes=0)
         until("the end of the node", lambda: workers() and "flotilla-0" not in self.kubelet.running)
-        self.assertEqual(readiness(), [True, True])
+        self.assertEqual(readiness(), [True] * 3)
 
     def test_recreated_worker_starts_only_after_the_old_ones_have_ended(self):
         def workers():
@@ -261,7 +261,7 @@ class Rollouts(unittest.TestCase):
             self.assertTrue(found <= old or len(found) == 1, found)
             return found and not found & old
 
-        values = {"replicas": 1, "workers": {"enabled": True, "image": {"repository": "chat", "tag": "1"}}}
+        values = {"replicas": 1, "workers": {"enabled": True, "replicas": 2, "image": {"repository": "chat", "tag": "1"}}}
         self.roll_out(values)
         until("two linked workers", lambda: len(workers()) == 2 and "\nflotilla_workers 2" in requests.get(f"{self.url(4001)}/metrics", timeout=60).text)
         old = workers()
@@ -360,7 +360,7 @@ class Rollouts(unittest.TestCase):
             return second and second.process.args[0] != program_of(LAST_RELEASE)
 
         self.use_chat_of_the_guide()
-        workers = {"enabled": True, "image": {"repository": "guide", "tag": LAST_RELEASE}, "extraEnv": [{"name": "PORT", "value": "0"}]}
+        workers = {"enabled": True, "replicas": 2, "image": {"repository": "guide", "tag": LAST_RELEASE}, "extraEnv": [{"name": "PORT", "value": "0"}]}
         values = recovery_values() | {"workers": workers, "push": {"enabled": True}}
         values["settings"]["compatibility"] = "0.1.9"
         self.install_last_release(values)

@@ -1,4 +1,4 @@
-# Two workers for the nodes of flotilla.yaml. Replace `image` by that of your application.
+# Three workers for the nodes of flotilla.yaml. Replace `image` by that of your application.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -7,7 +7,7 @@ metadata:
     app.kubernetes.io/name: flotilla-worker
     app.kubernetes.io/instance: flotilla
 spec:
-  replicas: 2
+  replicas: 3
   # An old worker stops only when a new one has run for a while. A worker with a wrong key ends before that.
   minReadySeconds: 10
   strategy:

@@ -91,7 +91,7 @@ def load_stand_ins():
 def clone():
     """Prepares Docker, and returns the copy. Its Dockerfile has the ready program in place of the build stages."""
     load_stand_ins()
-    copy = Path(tempfile.mkdtemp())
+    copy = Path(tempfile.mkdtemp()) / "flotilla"
     for folder in ("deploy", "workers/node", "workers/example"):
         shutil.copytree(ROOT / folder, copy / folder, ignore=shutil.ignore_patterns("node_modules", "__pycache__"))
     shutil.copy(ROOT / ".dockerignore", copy)

@@ -13,7 +13,7 @@ from guide import SLOW_SETTINGS, clone, printed, run_printed, run_printed_block
 
 # The guest has fewer processors and less memory than the nodes request.
 REQUESTS = {"resources": {"requests": {"cpu": "100m", "memory": "200Mi"}}}
-SMALL_GUEST = {"settings": SLOW_SETTINGS, "workers": REQUESTS, **REQUESTS}
+SMALL_GUEST = {"settings": SLOW_SETTINGS, "workers": REQUESTS | {"replicas": 2}, **REQUESTS}
 NODES = ["flotilla-0", "flotilla-1", "flotilla-2"]
 
 cluster = Cluster()
@@ -26,6 +26,9 @@ def setUpModule():
     run_printed("docker build --file deploy/Dockerfile --tag registry.example.com/")
     run_printed("docker build --file workers/example/Dockerfile")
     cluster.start()
+    project = clone().parent / "my-app/flotilla"
+    project.mkdir(parents=True)
+    (project / "settings.toml").write_text('[engine]\nping_timeout = "30s"\n')
     (clone() / "values.yaml").write_text(yaml.safe_dump(printed_values()))
     (clone() / "recovery.yaml").write_text(yaml.safe_dump(recovery_values()))
     (clone() / "small-guest.yaml").write_text(yaml.safe_dump(SMALL_GUEST))

@@ -21,7 +21,11 @@ replicas: 3
 # How many of them vote: 3 or 5 (cluster.bootstrap_expect). If there are fewer nodes, all vote.
 voters: 3
 
-# Settings of docs/settings.md, nested or with dots in their keys. The chart itself sets node.name and the addresses.
+# The content of your project's settings file: --set-file settingsFile=flotilla/settings.toml
+settingsFile: ""
+
+# Settings of docs/settings.md, nested or with dots in their keys. They override settingsFile, but the two defaults
+# below do not. The chart itself sets node.name and the addresses.
 # It writes secret settings, such as session.secrets, into a Secret.
 # Put identifiers such as auth.audience in quotes: Helm rounds long numbers, and reads 0123 as an octal number.
 #   apps: push      for a backend that uses HTTP
@@ -58,7 +62,7 @@ workers:
     repository: ""
     tag: ""
     pullPolicy: IfNotPresent
-  replicas: 2
+  replicas: 3
   # Recreate ends the old pods before it starts new ones, as an application for one process needs.
   strategy: RollingUpdate
   command: []
@@ -76,6 +80,9 @@ workers:
   resources: {}
   # By default, a check that `port` is open. With gateway.placement single, standbys must pass it, too.
   readinessProbe: {}
+  # Kubernetes restarts a worker that fails this probe: {httpGet: {path: /health, port: http}}
+  # It must not depend on the nodes, or their outage would restart every worker.
+  livenessProbe: {}
   # A worker is ready only after its first link to a node.
   linkProbe:
     enabled: false
@@ -87,7 +94,9 @@ workers:
   # The workers run on different machines, if there are enough.
   spread:
     enabled: false
-  # More than FLOTILLA_WORKER_DRAIN_TIMEOUT.
+  # With `port` and RollingUpdate, a stopping pod serves requests for this long before it gets SIGTERM. 0 disables the delay.
+  preStopSeconds: 5
+  # The time after SIGTERM, which must exceed FLOTILLA_WORKER_DRAIN_TIMEOUT. The chart adds preStopSeconds to it.
   terminationGracePeriodSeconds: 30
   # These two are merged over the chart's own: user 1000, without privileges.
   podSecurityContext: {}
@@ -189,3 +198,12 @@ prometheusRule:
   enabled: false
   # By default those of serviceMonitor.
   labels: {}
+
+# A ConfigMap with the dashboards, for the sidecar of Grafana's chart. Enable it in only one release per Grafana.
+dashboards:
+  enabled: false
+  # The labels that the sidecar selects. By default {grafana_dashboard: "1"}.
+  labels: {}
+  annotations: {}
+  # The namespace that the sidecar watches. By default that of the release.
+  namespace: ""

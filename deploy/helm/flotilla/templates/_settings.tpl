@@ -2,7 +2,18 @@
 {{- define "flotilla.planSettings" }}
   {{- $plan := .plan }}
   {{- $settings := $plan.settings }}
-  {{- include "flotilla.flatten" (dict "plan" $plan "prefix" "" "table" .Values.settings) }}
+  {{- include "flotilla.readSettingsFile" . }}
+  {{- $given := deepCopy (.Values.settings | default dict) }}
+  {{- /* `settings` overrides the file, except with the two defaults from values.yaml. */}}
+  {{- range $key, $default := dict "drain_delay" "5s" "log.format" "json" }}
+    {{- if and (hasKey $settings $key) (eq (toString (get $given $key)) $default) }}{{ $_ := unset $given $key }}{{ end }}
+  {{- end }}
+  {{- include "flotilla.flatten" (dict "plan" $plan "prefix" "" "table" $given) }}
+  {{- /* A node has no environment variable for a whole section. The empty table enables recovery, and keeps its other keys. */}}
+  {{- with get $settings "recovery" }}
+    {{- $_ := unset $settings "recovery" }}
+    {{- $_ := set $plan "flags" (append $plan.flags (print "--set=recovery=" (ternary "{}" . (eq . "true")))) }}
+  {{- end }}
 
   {{- $apps := regexFindAll "[a-z-]+" (lower (get $settings "apps")) -1 }}
   {{- if and (.Values.workers).enabled (not (has "gateway" $apps)) }}
@@ -110,6 +121,12 @@
             {{- $strings := list }}
             {{- range $value }}{{ $strings = append $strings (include "flotilla.text" .) }}{{ end }}
             {{- $value = $strings }}
+          {{- end }}
+        {{- end }}
+        {{- if eq (toString $value) "false" }}
+          {{- /* `recovery: false` also overrides the keys of an earlier [recovery]. */}}
+          {{- range keys $plan.settings }}
+            {{- if hasPrefix (print $setting ".") . }}{{ $_ := unset $plan.settings . }}{{ end }}
           {{- end }}
         {{- end }}
         {{- $_ := set $plan.settings $setting (include "flotilla.text" $value) }}

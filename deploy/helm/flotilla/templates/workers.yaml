@@ -38,6 +38,18 @@
   {{- $command := $workers.linkProbe.command | default (list "cat" $file) }}
   {{- $startupProbe = dict "exec" (dict "command" $command) "periodSeconds" 2 "timeoutSeconds" 5 "failureThreshold" 100000000 }}
 {{- end }}
+{{- /* Requests keep arriving until the Ingress controller and each machine have learned that the pod is stopping. */}}
+{{- $preStopSeconds := 0 }}
+{{- $lifecycle := dict }}
+{{- if and $workers.port (ne (toString $workers.strategy) "Recreate") }}
+  {{- $preStopSeconds = ternary 5 (int $workers.preStopSeconds) (kindIs "invalid" $workers.preStopSeconds) }}
+{{- end }}
+{{- with $preStopSeconds }}
+  {{- /* Since Kubernetes 1.30, the kubelet can wait by itself, so the image needs no `sleep` command. */}}
+  {{- $hasSleep := semverCompare ">=1.30-0" $.Capabilities.KubeVersion.Version }}
+  {{- $hook := ternary (dict "sleep" (dict "seconds" .)) (dict "exec" (dict "command" (list "sleep" (toString .)))) $hasSleep }}
+  {{- $lifecycle = dict "preStop" $hook }}
+{{- end }}
 {{- $tls := (.Values.tls).clients | default dict }}
 {{- if and $tls.secretName $tls.privateCa }}
   {{- /* Only the CA: the private key stays with the nodes. */}}
@@ -73,7 +85,7 @@ spec:
         {{- merge (include "flotilla.workerLabels" . | fromYaml) ($workers.podLabels | default dict) | toYaml | nindent 8 }}
       {{- include "flotilla.podAnnotations" (dict "given" $workers.podAnnotations "secrets" $keys) | nindent 6 }}
     spec:
-      terminationGracePeriodSeconds: {{ $workers.terminationGracePeriodSeconds | default 30 }}
+      terminationGracePeriodSeconds: {{ add ($workers.terminationGracePeriodSeconds | default 30) $preStopSeconds }}
       automountServiceAccountToken: {{ not (empty $workers.serviceAccountName) }}
       enableServiceLinks: false
       {{- include "flotilla.pod" (dict "root" . "values" $workers "user" 1000) | nindent 6 }}
@@ -96,7 +108,7 @@ spec:
             {{- include "flotilla.env" (dict "own" $env "extra" $workers.extraEnv) | nindent 12 }}
           securityContext:
             {{- include "flotilla.securityContext" (dict "given" $workers.securityContext "isReadOnly" false) | nindent 12 }}
-          {{- $optional := merge (dict "envFrom" $workers.extraEnvFrom "volumeMounts" $mounts "startupProbe" $startupProbe) (pick $workers "command" "args" "resources" "readinessProbe") }}
+          {{- $optional := merge (dict "envFrom" $workers.extraEnvFrom "volumeMounts" $mounts "startupProbe" $startupProbe "lifecycle" $lifecycle) (pick $workers "command" "args" "resources" "readinessProbe" "livenessProbe") }}
           {{- with $workers.port }}
           {{- $_ := set $optional "ports" (list (dict "name" "http" "containerPort" (int .))) }}
           {{- $_ := set $optional "readinessProbe" ($workers.readinessProbe | default (dict "tcpSocket" (dict "port" "http"))) }}
