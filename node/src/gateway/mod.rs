@@ -34,8 +34,8 @@
 //! | a node that dies | `remote_workers.rs` | `routers/channels.rs`, `moves/death_checks.rs` |
 //! | a worker that moves to another node | | `moves/move_requests.rs`, `moves/link_moves.rs` |
 //! | `disconnect` before `connection` | `hooks.rs` starts the wait, `core/end_order.rs` decides, `awaited_ends.rs` asks | `routers/end_queries.rs`, `routers/agent_claims.rs` |
-//! | the order of a worker's emits | | `calls/incoming.rs`, `cores/action_order.rs` |
-//! | calls that outlive their link | | `calls/numbered_calls.rs`, `calls/repeated_calls.rs` |
+//! | the order of a worker's emits | | `calls/order.rs` decides, `calls/execute.rs` acts |
+//! | calls that outlive their link | | `calls/session.rs` |
 //! | a standby with old data | | `listing/takeover.rs` |
 //! | a removal without a quorum | | `worker_commands.rs`, `calls/waiting_removals.rs` |
 //! | the copy of `socket.data` that outlives a node | | `calls/data_with_rooms.rs` |
@@ -77,7 +77,7 @@ use tracing::warn;
 use crate::metrics::DROPS_EVENT_WORKER;
 use crate::net::ClientTls;
 use crate::protocol::socketio::Payload;
-use crate::raft::Receipt;
+use crate::raft::{Persistence, Receipt};
 use crate::server::{Io, ParentNamespace};
 use crate::state::{Incarnation, NodeId};
 use crate::transport::Pace;
@@ -398,9 +398,15 @@ impl Gateway {
     }
 
     /// Closes a channel through the log.
-    fn propose_closed(&self, to: NodeId, channel: ChannelId, received: u64) -> Receipt {
+    fn propose_closed(
+        &self,
+        to: NodeId,
+        channel: ChannelId,
+        received: u64,
+        persistence: Option<Persistence>,
+    ) -> Receipt {
         let notice = Notice::new(channel, received, NoticeContent::Closed).encode();
-        self.io.cluster().propose_notice(to, "/".into(), notice)
+        self.io.cluster().propose_notice(to, "/".into(), notice, persistence)
     }
 
     /// The name of another node, for log lines.

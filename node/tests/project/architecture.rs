@@ -6,7 +6,13 @@ use std::path::{Path, PathBuf};
 
 use regex::Regex;
 
-const CORES: [&str; 4] = ["protocol", "state", "gateway/router/core", "gateway/agent/cores"];
+const CORES: [&str; 5] = [
+    "protocol",
+    "state",
+    "gateway/router/core",
+    "gateway/agent/cores",
+    "gateway/agent/calls/order",
+];
 
 /// The folders in the map's table of layers, from top to bottom.
 fn layers() -> Vec<&'static str> {
@@ -100,6 +106,16 @@ fn cores_do_no_io() {
             for word in IO {
                 assert!(!code.contains(word), "{} says {word}", path.display());
             }
+        }
+    }
+}
+
+/// An `Operator` cannot carry the link and the sequence number of a worker's call.
+#[test]
+fn calls_of_workers_reach_the_log_in_arguments() {
+    for (part, word) in [("raft", "thread_local!"), ("gateway/agent", "Operator")] {
+        for (path, text) in sources(part) {
+            assert!(!code(&text).contains(word), "{} says {word}", path.display());
         }
     }
 }

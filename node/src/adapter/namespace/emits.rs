@@ -51,7 +51,7 @@ use crate::adapter::packets::emit_flags::{DeliveryMode, EmitFlags};
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::peers::{Broadcast, Message};
 use crate::protocol::socketio::Payload;
-use crate::raft::Receipt;
+use crate::raft::{Persistence, Receipt};
 use crate::state::{Change, Packet, Target};
 use crate::util::errors::ErrorKind;
 
@@ -66,11 +66,22 @@ impl Adapter {
 
     /// Sends an event to all sockets that match `target`.
     pub fn emit(self: &Arc<Self>, target: Target, payload: Payload, flags: EmitFlags) -> Receipt {
+        self.emit_as(target, payload, flags, None)
+    }
+
+    /// Like [`emit`](Self::emit). The emit of a worker has a `persistence`.
+    pub(crate) fn emit_as(
+        self: &Arc<Self>,
+        target: Target,
+        payload: Payload,
+        flags: EmitFlags,
+        persistence: Option<Persistence>,
+    ) -> Receipt {
         if self.is_direct(flags) {
             self.emit_direct(target, payload, flags, None);
             return Receipt::done_yielding();
         }
-        self.send_packet(self.packet(target, payload, flags, None))
+        self.send_packet(self.packet(target, payload, flags, None), persistence)
     }
 
     /// Sends an event that each recipient answers with an ack.
@@ -80,12 +91,23 @@ impl Adapter {
         payload: Payload,
         flags: EmitFlags,
     ) -> (Receipt, AnswersFuture) {
+        self.emit_with_ack_as(target, payload, flags, None)
+    }
+
+    /// Like [`emit_with_ack`](Self::emit_with_ack). The emit of a worker has a `persistence`.
+    pub(crate) fn emit_with_ack_as(
+        self: &Arc<Self>,
+        target: Target,
+        payload: Payload,
+        flags: EmitFlags,
+        persistence: Option<Persistence>,
+    ) -> (Receipt, AnswersFuture) {
         let (key, answers) = self.cluster.ack_collectors.open();
         if self.is_direct(flags) {
             self.emit_direct(target, payload, flags, Some(key));
             return (Receipt::done_yielding(), answers);
         }
-        (self.send_packet(self.packet(target, payload, flags, Some(key))), answers)
+        (self.send_packet(self.packet(target, payload, flags, Some(key)), persistence), answers)
     }
 
     /// Passes a client's ack to the node that waits for it.
@@ -114,17 +136,17 @@ impl Adapter {
         Change::Packet(Box::new(Packet { namespace, target, payload, ack, uncompressed }))
     }
 
-    fn send_packet(self: &Arc<Self>, packet: Change) -> Receipt {
+    fn send_packet(self: &Arc<Self>, packet: Change, persistence: Option<Persistence>) -> Receipt {
         if let Change::Packet(it) = &packet
             && let Some(finish) =
                 self.cluster.observer.begin_emit(&self.name, &it.target, &it.payload, Some(it))
         {
-            return self.send_observed(it.target.clone(), packet, finish);
+            return self.send_observed(it.target.clone(), packet, finish, persistence);
         }
         if self.deliver_without_log(&packet) {
             Receipt::done_yielding()
         } else {
-            self.propose_packet(packet)
+            self.propose_packet(packet, persistence)
         }
     }
 
@@ -135,6 +157,7 @@ impl Adapter {
         target: Target,
         packet: Change,
         finish: FinishEmit,
+        persistence: Option<Persistence>,
     ) -> Receipt {
         if self.deliver_without_log(&packet) {
             finish(EmitOutcome::Committed);
@@ -152,8 +175,7 @@ impl Adapter {
                 Err(error) => EmitOutcome::Failed(error.to_string()),
             });
         });
-        self.cluster.raft.proposals().enqueue_with(packet, waiter);
-        receipt
+        self.cluster.raft.proposals().enqueue_as(packet, (waiter, receipt), persistence)
     }
 
     /// Delivers to this node's sockets at once, and sends the packet to the other nodes that may
@@ -308,10 +330,15 @@ impl Drop for PendingJoinGuard {
 
 impl Adapter {
     /// Proposes a packet. Acks for its recipients wait until it is delivered.
-    pub(in crate::adapter) fn propose_packet(self: &Arc<Self>, packet: Change) -> Receipt {
+    pub(in crate::adapter) fn propose_packet(
+        self: &Arc<Self>,
+        packet: Change,
+        persistence: Option<Persistence>,
+    ) -> Receipt {
         let Change::Packet(content) = &packet else { return self.propose(packet) };
         let number = self.pending_packets.begin(content.target.clone());
-        self.propose_until_done(packet, PendingPacketGuard { adapter: self.clone(), number })
+        let pending = PendingPacketGuard { adapter: self.clone(), number };
+        self.propose_until_done(packet, pending, persistence)
     }
 
     /// Proposes a change that may add any socket to rooms. Until it is applied or has failed, an
@@ -321,17 +348,22 @@ impl Adapter {
         self: &Arc<Self>,
         joins: Change,
         pending: impl Send + 'static,
+        persistence: Option<Persistence>,
     ) -> Receipt {
         self.pending_packets.begin_join();
-        self.propose_until_done(joins, (PendingJoinGuard(self.clone()), pending))
+        self.propose_until_done(joins, (PendingJoinGuard(self.clone()), pending), persistence)
     }
 
     /// Proposes a change, and drops `pending` once the change is done or has failed.
-    fn propose_until_done(&self, change: Change, pending: impl Send + 'static) -> Receipt {
+    fn propose_until_done(
+        &self,
+        change: Change,
+        pending: impl Send + 'static,
+        persistence: Option<Persistence>,
+    ) -> Receipt {
         let (waiter, receipt) = Receipt::pending();
         let waiter = waiter.before_result(move |_answer| drop(pending));
-        self.cluster.raft.proposals().enqueue_with(change, waiter);
-        receipt
+        self.cluster.raft.proposals().enqueue_as(change, (waiter, receipt), persistence)
     }
 
     /// Sends the ack of a handler, after the packets for the same socket that this node emitted

@@ -57,7 +57,7 @@ type LastRoomsListener = Box<dyn Fn(SocketId, Vec<ByteString>) + Send + Sync>;
 ///
 /// A thread that needs several locks takes them in this order:
 ///
-/// 1. `group` of the proposal queue, which `ProposalQueue::in_one_entry` holds
+/// 1. `group` of the proposal queue, which `ProposalQueue::together` holds
 /// 2. `delivery_lock`
 /// 3. `delivered` of the recovery
 /// 4. `connecting`

@@ -64,7 +64,7 @@ use crate::metrics;
 use crate::protocol::engineio::{Revision, ServerCause};
 use crate::protocol::socketio::Payload;
 use crate::protocol::socketio::codec::Kind;
-use crate::raft::{Receipt, Waiter};
+use crate::raft::{Persistence, Receipt, Waiter};
 use crate::state::{
     CallKey, Change, CloseMotive, Login, NO_CLAIM, Outcome, RoomAction, Rooms, SessionId,
     SessionValue, SocketId, SocketUp, State, Target,
@@ -357,19 +357,21 @@ impl Adapter {
         if !self.admits_room_names(&rooms) {
             return Receipt::resolved(Ok(Outcome::RoomNameTooLong));
         }
-        self.propose_rooms(socket, rooms, RoomAction::Join)
+        self.propose_rooms(socket, rooms, RoomAction::Join, None)
     }
 
     pub fn leave(self: &Arc<Self>, socket: SocketId, mut rooms: Rooms) -> Receipt {
         rooms.retain(|room| self.may_have_members(room));
-        self.propose_rooms(socket, rooms, RoomAction::Leave)
+        self.propose_rooms(socket, rooms, RoomAction::Leave, None)
     }
 
-    fn propose_rooms(
+    /// Proposes a join or a leave for a socket of this node. The caller has checked the names.
+    pub(crate) fn propose_rooms(
         self: &Arc<Self>,
         socket: SocketId,
         rooms: Rooms,
         action: RoomAction,
+        persistence: Option<Persistence>,
     ) -> Receipt {
         let claim = self.local.begin_room_call(&socket, &rooms, action);
         let (waiter, receipt) = Receipt::pending();
@@ -383,44 +385,47 @@ impl Adapter {
             RoomAction::Join => Change::Join { socket, rooms },
             RoomAction::Leave => Change::Leave { socket, rooms },
         };
-        self.cluster.raft.proposals().enqueue_with(change, waiter);
-        receipt
+        self.cluster.raft.proposals().enqueue_as(change, (waiter, receipt), persistence)
     }
 
     pub(crate) fn join_matching(self: &Arc<Self>, target: Target, rooms: Rooms) -> Receipt {
+        self.join_matching_as(target, rooms, None, None)
+    }
+
+    /// With a key for `slices`, later changes can overtake this one until the receipt resolves.
+    pub(crate) fn join_matching_as(
+        self: &Arc<Self>,
+        target: Target,
+        rooms: Rooms,
+        slices: Option<CallKey>,
+        persistence: Option<Persistence>,
+    ) -> Receipt {
         if !self.admits_room_names(&rooms) {
             return Receipt::resolved(Ok(Outcome::RoomNameTooLong));
         }
-        let pending = self.matching_joins.begin(&target, &rooms);
+        let pending = slices.is_none().then(|| self.matching_joins.begin(&target, &rooms));
         let namespace = self.name.clone();
         let joins = Change::JoinMatching { namespace, target: target.into(), rooms };
-        self.propose_join_matching(joins, pending)
+        match pending {
+            Some(pending) => self.propose_join_matching(joins, pending, persistence),
+            None => self.propose_matching(joins, Receipt::pending(), slices, persistence),
+        }
     }
 
-    /// Like `join_matching` or `leave_matching`. Later changes can overtake this one, until the
-    /// receipt resolves.
-    pub(crate) fn change_rooms_in_slices(
+    fn propose_matching(
         &self,
-        target: Target,
-        mut rooms: Rooms,
-        joins: bool,
-        key: CallKey,
+        change: Change,
+        answer: (Waiter, Receipt),
+        slices: Option<CallKey>,
+        persistence: Option<Persistence>,
     ) -> Receipt {
-        let namespace = self.name.clone();
-        let change = if !joins {
-            rooms.retain(|room| self.may_have_members(room));
-            Change::leave_matching(namespace, target, rooms)
-        } else if self.admits_room_names(&rooms) {
-            Change::JoinMatching { namespace, target: target.into(), rooms }
-        } else {
-            return Receipt::resolved(Ok(Outcome::RoomNameTooLong));
-        };
-        self.propose(change.in_slices(Some(key)))
+        let change = if slices.is_some() { change.in_slices(slices) } else { change };
+        self.cluster.raft.proposals().enqueue_as(change, answer, persistence)
     }
 
     /// Proposes the rights of a new token for a connected socket.
     pub(crate) fn renew_login(self: &Arc<Self>, login: Login) -> Receipt {
-        self.propose_join_matching(Change::Login(Box::new(login)), ())
+        self.propose_join_matching(Change::Login(Box::new(login)), (), None)
     }
 
     /// The committed rooms of a socket of this node, with its pending joins and leaves applied. So
@@ -461,9 +466,21 @@ impl Adapter {
         rooms
     }
 
-    pub(crate) fn leave_matching(&self, target: Target, mut rooms: Rooms) -> Receipt {
+    pub(crate) fn leave_matching(&self, target: Target, rooms: Rooms) -> Receipt {
+        self.leave_matching_as(target, rooms, None, None)
+    }
+
+    /// See [`join_matching_as`](Self::join_matching_as).
+    pub(crate) fn leave_matching_as(
+        &self,
+        target: Target,
+        mut rooms: Rooms,
+        slices: Option<CallKey>,
+        persistence: Option<Persistence>,
+    ) -> Receipt {
         rooms.retain(|room| self.may_have_members(room));
-        self.propose(Change::leave_matching(self.name.clone(), target, rooms))
+        let change = Change::leave_matching(self.name.clone(), target, rooms);
+        self.propose_matching(change, Receipt::pending(), slices, persistence)
     }
 
     /// Calls `listener` for each change in this node's rooms from now on, in order, in a task of
@@ -544,28 +561,21 @@ impl Adapter {
     /// Disconnects all sockets that match `target`, in order with the packets. If the change is
     /// refused or times out, this node still disconnects its own sockets.
     pub(crate) fn disconnect_matching(self: &Arc<Self>, target: Target, close: bool) -> Receipt {
-        let (waiter, receipt) = self.disconnect_waiter(&target, close);
-        let change = Change::DisconnectMatching {
-            namespace: self.name.clone(),
-            target: target.into(),
-            close,
-        };
-        self.cluster.raft.proposals().enqueue_with(change, waiter);
-        receipt
+        self.disconnect_matching_as(target, close, None, None)
     }
 
-    /// The same. Later changes can overtake this one, until the receipt resolves.
-    pub(crate) fn disconnect_in_slices(
+    /// See [`join_matching_as`](Self::join_matching_as).
+    pub(crate) fn disconnect_matching_as(
         self: &Arc<Self>,
         target: Target,
         close: bool,
-        key: CallKey,
+        slices: Option<CallKey>,
+        persistence: Option<Persistence>,
     ) -> Receipt {
-        let (waiter, receipt) = self.disconnect_waiter(&target, close);
+        let answer = self.disconnect_waiter(&target, close);
         let namespace = self.name.clone();
         let change = Change::DisconnectMatching { namespace, target: target.into(), close };
-        self.cluster.raft.proposals().enqueue_with(change.in_slices(Some(key)), waiter);
-        receipt
+        self.propose_matching(change, answer, slices, persistence)
     }
 
     /// A waiter that disconnects local sockets itself. If the change fails, it disconnects all

@@ -8,7 +8,7 @@ use bytestring::ByteString;
 use crate::adapter::cluster::Cluster;
 use crate::adapter::peers::{Broadcast, Message};
 use crate::protocol::socketio::Payload;
-use crate::raft::Receipt;
+use crate::raft::{Persistence, Receipt};
 use crate::state::{AddressedNotice, Change, Namespace, NodeId, Owner, Target};
 
 /// No namespace has a comma in its name. So a notice with this name waits for no delivery task.
@@ -60,11 +60,13 @@ impl Cluster {
         to: NodeId,
         namespace: Namespace,
         payload: Payload,
+        persistence: Option<Persistence>,
     ) -> Receipt {
         let message =
             AddressedNotice::message_of(&payload).expect("a notice has a message").clone();
         let notice = AddressedNotice { to, namespace, message };
-        self.raft.proposals().enqueue(Change::Notice(Box::new(notice)))
+        let change = Change::Notice(Box::new(notice));
+        self.raft.proposals().enqueue_as(change, Receipt::pending(), persistence)
     }
 
     pub(in crate::adapter) fn handle_notice(&self, from: NodeId, to: NodeId, payload: &Payload) {

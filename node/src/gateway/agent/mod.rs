@@ -39,8 +39,8 @@ use super::{Gateway, WorkerReport};
 use crate::state::NodeId;
 use crate::util::lock::Lock as _;
 use calls::data_with_rooms::DataWithRooms;
+use calls::execute::{CallHistory, Execution};
 use calls::incoming::Incoming;
-use calls::worker_actions::Actions;
 use cores::link_phase::LinkStep;
 use cores::open_requests::TaskResponse;
 use link::Link;
@@ -64,7 +64,7 @@ struct WorkerAgent {
     requests: Requests,
     incoming: Incoming,
     listing: WorkerListing,
-    actions: Actions,
+    history: CallHistory,
     data: DataWithRooms,
     server_events: ServerEvents,
     moves: MoveRequests,
@@ -80,7 +80,7 @@ impl WorkerAgent {
             channels: Channels::default(),
             incoming: Incoming::default(),
             listing: WorkerListing::default(),
-            actions: Actions::default(),
+            history: CallHistory::default(),
             data: DataWithRooms::default(),
             server_events: ServerEvents::default(),
             moves: MoveRequests::default(),
@@ -134,7 +134,7 @@ impl WorkerAgent {
             self.channels.close_channel(&mut self.link, &mut self.requests, slot, None);
         }
         if must_flush {
-            self.link.one_entry().run(|| self.channels.flush_replies(&mut self.link));
+            self.link.queue().together(|| self.channels.flush_replies(&mut self.link));
         }
         while let Some(channel) = self.channels.routers.get(slot)
             && let Some(batch) =
@@ -217,11 +217,17 @@ impl WorkerAgent {
     fn run_deferred(&mut self, number: SocketNumber) {
         let Some(socket) = self.link.sockets.get_mut(number) else { return };
         for action in socket.take_deferred() {
-            self.link.one_entry().run(|| {
-                self.actions.act_on_socket(&mut self.link, &mut self.channels, number, action);
+            self.link.queue().together(|| {
+                self.execution(0, false).run_for_socket(number, action);
                 self.flush_message();
             });
         }
+    }
+
+    /// Prepares the call with this sequence number.
+    fn execution(&mut self, call: u64, is_removal: bool) -> Execution<'_> {
+        let Self { link, channels, history, .. } = self;
+        Execution { persistence: link.as_call(call, is_removal), link, channels, history }
     }
 
     fn open_steps(&self) -> usize {

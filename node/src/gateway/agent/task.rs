@@ -332,7 +332,7 @@ impl WorkerAgent {
         has_capacity: bool,
     ) -> Poll<Result<(), StreamEnd>> {
         self.finish_steps(context);
-        if self.link.calls.is_due() {
+        if self.link.session.is_due() {
             self.link.settle_calls();
         }
         self.quiet_timer.poll_closes(&mut self.link, &mut self.channels, context);
@@ -474,7 +474,7 @@ impl WorkerAgent {
         listing.retry_unlisting(link);
         // Otherwise each router sees the end of this node in its log, behind the last replies.
         if !link.has_node_ended() {
-            link.one_entry().even_if_replaced().run(|| channels.finish_channels(link));
+            link.queue().together(|| channels.finish_channels(link));
         }
         channels.routers.withdraw_offers();
     }

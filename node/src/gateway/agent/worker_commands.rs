@@ -1,6 +1,7 @@
 //! Passes each frame of a worker to the part that carries it out, and finishes the pending steps.
 
 use super::WorkerAgent;
+use super::calls::entry::Admission;
 use super::calls::packet_check::admit_packet;
 use super::calls::pending_changes::{PendingStep, StepOutcome};
 use super::calls::room_changes::{confirm_earlier_changes, finish_barrier, finish_rooms};
@@ -16,7 +17,6 @@ use crate::gateway::protocol::{
     SocketAction, SocketNumber, UNWANTED_ACK, WorkerCommand, WorkerFrame, WorkerReply, slot_of,
 };
 use crate::metrics::{CLIENT_LIMITS, DROPS_VOLATILE};
-use crate::raft::ProposalQueue;
 use crate::server::ErrorKind;
 
 /// How much of an invalid frame a warning quotes.
@@ -32,7 +32,7 @@ impl WorkerAgent {
             return self.incoming.frames.clear();
         }
         // The changes and the `done` of a message share one log entry: see `router_channel.rs`.
-        self.link.one_entry().run(|| {
+        self.link.queue().together(|| {
             while self.has_ready_frame()
                 && let Some(frame) = self.incoming.frames.pop_front()
             {
@@ -77,10 +77,11 @@ impl WorkerAgent {
         let is_removal = frame.command.as_ref().is_some_and(WorkerCommand::is_removal);
         let (number, bytes) = (frame.call, frame.text.len());
         if number == 0 && !is_removal {
-            return self.run_frame(frame);
+            self.run_frame(frame, false);
+            return;
         }
         let bytes = bytes + frame.attachments().iter().map(|it| it.len()).sum::<usize>();
-        let admission = ProposalQueue::as_call(number, is_removal, || self.run_frame(frame));
+        let admission = self.run_frame(frame, is_removal);
         let Self { link, channels, .. } = self;
         match admission {
             Some(Err(ErrorKind::QueueFull | ErrorKind::Draining)) if is_removal => {
@@ -94,19 +95,19 @@ impl WorkerAgent {
             _ => {}
         }
         if number != 0 {
-            link.calls.note_run(number, bytes, admission == Some(Ok(())));
+            link.session.note_run(number, bytes, admission == Some(Ok(())));
         }
     }
 
-    fn run_frame(&mut self, frame: WorkerFrame) {
+    fn run_frame(&mut self, frame: WorkerFrame, is_removal: bool) -> Admission {
         self.data.handle_frame(&mut self.link, &frame);
         if frame.command.as_ref().is_some_and(|command| !admit_packet(&mut self.link, command)) {
-            return;
+            return None;
         }
-        let Self { link, channels, requests, listing, actions, server_events, load, .. } = self;
+        let Self { link, channels, requests, listing, server_events, load, .. } = self;
         match frame.command {
             Some(command) if (1..=link.hello.calls.sent).contains(&frame.call) => {
-                actions.repeat_call(link, channels, frame.call, command)
+                return self.execution(frame.call, is_removal).run_resent(command);
             }
             Some(WorkerCommand::Reply(_, WorkerReply::Ack(_, UNWANTED_ACK))) => {}
             Some(WorkerCommand::Reply(socket, WorkerReply::Ack(answer, ack)))
@@ -124,14 +125,16 @@ impl WorkerAgent {
             }
             Some(WorkerCommand::Reply(number, _)) => channels.handle_reply(link, number, frame),
             Some(WorkerCommand::Socket(number, action)) => {
-                actions.handle_action(link, channels, number, action, frame.text)
+                return self
+                    .execution(frame.call, is_removal)
+                    .check_for_socket(number, action, frame.text);
             }
             Some(WorkerCommand::Selected(
                 selection,
                 SocketAction::Rooms { rooms, request: request @ 1.., .. },
             )) if rooms.is_empty() => confirm_earlier_changes(link, &selection.namespace, request),
             Some(WorkerCommand::Selected(selection, action)) => {
-                actions.act_on_selection(link, channels, selection, action)
+                return self.execution(frame.call, is_removal).run_for_selection(selection, action);
             }
             Some(WorkerCommand::Fetch(selection, request, timeout)) => {
                 let confirmed = channels.confirm_replies(link);
@@ -156,7 +159,8 @@ impl WorkerAgent {
                 channels.pass_to_all(link, frame);
                 #[cfg(feature = "planted-bugs")]
                 if GatewayBug::DrainSkipsOtherNodes.is_planted() {
-                    return link.phase.begin(LinkStep::Draining, [channels.routers.own_slot()]);
+                    link.phase.begin(LinkStep::Draining, [channels.routers.own_slot()]);
+                    return None;
                 }
                 link.phase.begin(LinkStep::Draining, channels.routers.withdraw_offers())
             }
@@ -179,11 +183,12 @@ impl WorkerAgent {
                 link.warn(Refused::Frame, code::INVALID_FRAME, &problem);
             }
         }
+        None
     }
 
     /// Runs a step after all earlier changes are committed or have failed.
     pub(super) fn finish_step(&mut self, step: PendingStep, outcome: StepOutcome) {
-        let Self { link, channels, requests, actions, server_events, .. } = self;
+        let Self { link, channels, requests, history, server_events, .. } = self;
         let is_reply = || matches!(step, PendingStep::Replies { .. } | PendingStep::Ack { .. });
         let result = match outcome {
             StepOutcome::Done => Ok(()),
@@ -264,7 +269,7 @@ impl WorkerAgent {
                 link.outgoing.end_request(open.request, false);
             }
             (PendingStep::Fetch(selection, request, confirmed, deadline), _) => {
-                let selected = actions.select(link, selection);
+                let selected = history.select(link, selection);
                 requests.fetch(link, selected, request, confirmed, deadline)
             }
         }

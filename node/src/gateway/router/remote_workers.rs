@@ -237,7 +237,7 @@ impl Gateway {
             let peer_name = self.peer_name(channel.node);
             warn!(peer = channel.node, peer_name, "closing the clients of an unreachable worker");
             // The agent may still live. Without this notice, `check_channel` tells it later.
-            worker.early_close = Some(self.propose_closed(channel.node, channel, 0));
+            worker.early_close = Some(self.propose_closed(channel.node, channel, 0, None));
         }
         is_up
     }

@@ -124,6 +124,16 @@ impl Receipt {
         matches!(&self.0, ReceiptState::Pending(slot) if !matches!(*slot.0.locked(), SlotState::Answered(_)))
     }
 
+    /// For a receipt of `ProposalQueue::enqueue_as`: whether the queue has accepted the change.
+    /// `None` if the operation has proposed nothing.
+    pub(crate) fn admission(&self) -> Option<Result<(), ErrorKind>> {
+        match &self.0 {
+            ReceiptState::Pending(_) => Some(Ok(())),
+            ReceiptState::Answered(Err(error)) => Some(Err(*error)),
+            ReceiptState::Answered(Ok(_)) | ReceiptState::DoneYielding => None,
+        }
+    }
+
     pub(crate) fn needs_no_consensus(&self) -> bool {
         matches!(self.0, ReceiptState::DoneYielding | ReceiptState::Answered(Ok(Outcome::Applied)))
     }

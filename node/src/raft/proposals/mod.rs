@@ -27,7 +27,7 @@ use super::base::receipt::{Receipt, Waiter};
 use crate::state::{Change, SocketId};
 use crate::util::errors::ErrorKind;
 use gate::GateCheck;
-use queue::{ChangeQueue, PersistenceScope};
+use queue::ChangeQueue;
 use queue_contents::{AcceptPolicy, Urgency};
 
 pub(crate) use queue_contents::{Persistence, QueueLimits};
@@ -84,7 +84,8 @@ impl ProposalQueue {
     /// refuses the change.
     pub(crate) fn try_enqueue_deferrable(&self, change: Change) -> Result<Receipt, ErrorKind> {
         let (waiter, receipt) = Receipt::pending();
-        match self.queue.push(change, Some(waiter), AcceptPolicy::IfOpen, Urgency::Deferrable) {
+        let accept = AcceptPolicy::IfOpen;
+        match self.queue.push(change, Some(waiter), accept, Urgency::Deferrable, None) {
             Ok(()) => Ok(receipt),
             Err((error, _waiter)) => Err(error),
         }
@@ -99,7 +100,40 @@ impl ProposalQueue {
 
     /// Proposes a change without a receipt. The result only says whether the queue accepted it.
     pub(crate) fn enqueue_without_receipt(&self, change: Change) -> Result<(), ErrorKind> {
-        let pushed = self.queue.push(change, None, AcceptPolicy::IfOpen, Urgency::Now);
+        let pushed = self.queue.push(change, None, AcceptPolicy::IfOpen, Urgency::Now, None);
+        pushed.map_err(|(error, _waiter)| error)
+    }
+
+    /// Proposes a change that may be persistent. Returns the receipt of the waiter, or one with the
+    /// error if the queue refuses the change: see [`Receipt::admission`].
+    pub(crate) fn enqueue_as(
+        &self,
+        change: Change,
+        (waiter, receipt): (Waiter, Receipt),
+        persistence: Option<Persistence>,
+    ) -> Receipt {
+        let accept = AcceptPolicy::IfOpen;
+        let pushed = self.queue.push(change, Some(waiter), accept, Urgency::Now, persistence);
+        let Err((error, waiter)) = pushed else { return receipt };
+        if let Some(waiter) = waiter {
+            waiter.resolve(Err(error));
+        }
+        Receipt::resolved(Err(error))
+    }
+
+    /// Proposes a persistent change.
+    pub(crate) fn persist(&self, change: Change, persistence: Persistence) -> Receipt {
+        self.enqueue_as(change, Receipt::pending(), Some(persistence))
+    }
+
+    /// The result only says whether the queue accepted the persistent change.
+    pub(crate) fn persist_without_receipt(
+        &self,
+        change: Change,
+        persistence: Persistence,
+    ) -> Result<(), ErrorKind> {
+        let accept = AcceptPolicy::IfOpen;
+        let pushed = self.queue.push(change, None, accept, Urgency::Now, Some(persistence));
         pushed.map_err(|(error, _waiter)| error)
     }
 
@@ -114,28 +148,8 @@ impl ProposalQueue {
         self.queue.withdraw(socket)
     }
 
-    /// Makes the changes that `propose` proposes persistent, and puts them into one log entry,
-    /// unless the entry gets full. Later changes wait meanwhile, so `propose` must be short.
-    pub(crate) fn in_one_entry<R>(
-        &self,
-        persistence: Persistence,
-        propose: impl FnOnce() -> R,
-    ) -> R {
-        let _scope = (self.queue.group(), PersistenceScope::enter(persistence));
-        propose()
-    }
-
-    /// Inside [`in_one_entry`](Self::in_one_entry): says that `propose` carries out one call of a
-    /// worker. A removal passes the fence. Returns the queue's answer, if the call has a change.
-    pub(crate) fn as_call(
-        number: u64,
-        is_removal: bool,
-        propose: impl FnOnce(),
-    ) -> Option<Result<(), ErrorKind>> {
-        queue::as_call(number, is_removal, propose)
-    }
-
-    /// Like [`in_one_entry`](Self::in_one_entry), but the changes are not persistent.
+    /// Puts the changes that `propose` proposes into one log entry, unless the entry gets full.
+    /// Later changes wait meanwhile, so `propose` must be short.
     pub(crate) fn together<R>(&self, propose: impl FnOnce() -> R) -> R {
         let _group = self.queue.group();
         propose()
@@ -193,7 +207,8 @@ impl ProposalQueue {
     }
 
     fn push(&self, change: Change, waiter: Waiter, accept: AcceptPolicy, urgency: Urgency) {
-        if let Err((error, Some(waiter))) = self.queue.push(change, Some(waiter), accept, urgency) {
+        let pushed = self.queue.push(change, Some(waiter), accept, urgency, None);
+        if let Err((error, Some(waiter))) = pushed {
             waiter.resolve(Err(error));
         }
     }

@@ -1,6 +1,5 @@
 //! The queue of changes that wait to be proposed.
 
-use std::cell::Cell;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -18,53 +17,6 @@ use crate::raft::network::wire::max_change_wire_bytes;
 use crate::state::{Change, FeatureLevel, SocketId};
 use crate::util::errors::ErrorKind;
 use crate::util::lock::Lock as _;
-
-thread_local! {
-    /// Applies to all changes that this thread proposes. Those of a worker pass through the server
-    /// and the adapter, whose public functions cannot take it as an argument.
-    static PERSISTENCE: Cell<Option<Persistence>> = const { Cell::new(None) };
-    /// Like that, for one call of a worker.
-    static CALL: Cell<WorkerCall> = const { Cell::new(WorkerCall::NONE) };
-}
-
-#[derive(Clone, Copy)]
-struct WorkerCall {
-    /// 0 if the worker does not keep the call.
-    number: u64,
-    is_removal: bool,
-    /// The queue's answer to its change.
-    admission: Option<Result<(), ErrorKind>>,
-}
-
-impl WorkerCall {
-    const NONE: Self = Self { number: 0, is_removal: false, admission: None };
-}
-
-/// See [`ProposalQueue::as_call`](super::ProposalQueue::as_call).
-pub(super) fn as_call(
-    number: u64,
-    is_removal: bool,
-    propose: impl FnOnce(),
-) -> Option<Result<(), ErrorKind>> {
-    CALL.set(WorkerCall { number, is_removal, admission: None });
-    propose();
-    CALL.replace(WorkerCall::NONE).admission
-}
-
-/// Makes the changes of this thread persistent, until it is dropped.
-pub(super) struct PersistenceScope(Option<Persistence>);
-
-impl PersistenceScope {
-    pub(super) fn enter(persistence: Persistence) -> Self {
-        Self(PERSISTENCE.replace(Some(persistence)))
-    }
-}
-
-impl Drop for PersistenceScope {
-    fn drop(&mut self) {
-        PERSISTENCE.set(self.0);
-    }
-}
 
 /// Keeps the changes that are added meanwhile in the queue, until it is dropped.
 pub(super) struct OpenGroup<'a> {
@@ -119,31 +71,15 @@ impl ChangeQueue {
         mut waiter: Option<Waiter>,
         mut accept: AcceptPolicy,
         urgency: Urgency,
+        persistence: Option<Persistence>,
     ) -> Result<(), (ErrorKind, Option<Waiter>)> {
         if let Err(error) = self.check_level(&change) {
             return Err((error, waiter));
         }
-        let persistence = PERSISTENCE.get();
-        let mut own_call = None;
-        let mut call = None;
-        if let Some(Persistence { passes_fence, link, .. }) = persistence {
-            let is_room_change = matches!(change, Change::Join { .. } | Change::Leave { .. });
-            let is_action = change.has_target() || matches!(change, Change::Sliced(_));
-            own_call = (is_action || is_room_change).then(|| CALL.get());
-            let WorkerCall { number, is_removal, .. } = own_call.unwrap_or(WorkerCall::NONE);
-            // Replies do not wait for the join of an own socket. So the state may skip that join
-            // only if the worker repeats it.
-            let is_reply = matches!(change, Change::Notice(_) | Change::CopyData(_));
-            call = link.filter(|_| is_action || is_reply || number != 0).map(|it| (it, number));
-            if passes_fence || is_removal {
-                accept = AcceptPolicy::EvenIfFenced;
-            }
+        if persistence.is_some_and(|it| it.passes_fence) {
+            accept = AcceptPolicy::EvenIfFenced;
         }
-        let note_admission = |admission| {
-            if let Some(call) = own_call {
-                CALL.set(WorkerCall { admission: Some(admission), ..call });
-            }
-        };
+        let call = persistence.and_then(|it| Some((it.link?, it.call)));
         if let Some(waiter) = &mut waiter {
             waiter.is_persistent = persistence.is_some();
         }
@@ -154,11 +90,8 @@ impl ChangeQueue {
         let mut queue = self.contents.locked();
         if let Err(cause) = queue.admit((1, bytes), accept, &self.limits) {
             drop(queue);
-            let error = cause.report_change(&change);
-            note_admission(Err(error));
-            return Err((error, waiter));
+            return Err((cause.report_change(&change), waiter));
         }
-        note_admission(Ok(()));
         let queued = QueuedChange {
             change,
             bytes,

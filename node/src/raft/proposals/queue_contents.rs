@@ -63,8 +63,10 @@ pub(crate) struct Persistence {
     pub(crate) incarnation: Incarnation,
     /// Whether the queue accepts the change while the node has no lease.
     pub(crate) passes_fence: bool,
-    /// The state skips the calls and replies of a worker if it has replaced this link.
+    /// The state skips the change if the worker has replaced this link.
     pub(crate) link: Option<CallerLink>,
+    /// The sequence number of the worker's call on that link, or 0.
+    pub(crate) call: u64,
 }
 
 /// Whether a change may wait for others.

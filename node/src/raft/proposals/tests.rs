@@ -655,20 +655,24 @@ fn socket_up(socket: SocketId) -> Change {
 }
 
 const PERSISTENT: Persistence =
-    Persistence { incarnation: INCARNATION, passes_fence: true, link: None };
+    Persistence { incarnation: INCARNATION, passes_fence: true, link: None, call: 0 };
 
 #[tokio::test(start_paused = true)]
 async fn persistent_changes_outlast_a_fence_and_the_timeout_while_others_fail() {
     let bench = bench(&[], Leader::Absent);
     let proposals = &bench.proposals;
-    let persist = |number| proposals.in_one_entry(PERSISTENT, || proposals.enqueue(change(number)));
+    let persist = |number| proposals.persist(change(number), PERSISTENT);
     let (in_flight, beside) = (persist(0), proposals.enqueue(change(1)));
     tokio::time::sleep(Duration::from_millis(100)).await;
     let (queued, fenced) = (persist(2), proposals.enqueue(change(3)));
     proposals.fence();
     let later = persist(4);
     let held_back = Persistence { passes_fence: false, ..PERSISTENT };
-    let refused = proposals.in_one_entry(held_back, || proposals.enqueue(change(5)));
+    let refused = proposals.persist(change(5), held_back);
+    assert_eq!(
+        [later.admission(), refused.admission()],
+        [Ok(()), Err(ErrorKind::NoQuorum)].map(Some)
+    );
     assert_eq!([fenced.await, refused.await], [Err(ErrorKind::NoQuorum), Err(ErrorKind::NoQuorum)]);
     assert_eq!(beside.await, Err(ErrorKind::Timeout));
     tokio::time::sleep(limits().timeout * 4).await;
@@ -683,7 +687,7 @@ async fn persistent_changes_outlast_a_fence_and_the_timeout_while_others_fail() 
 async fn persistent_change_of_an_ended_incarnation_is_never_applied() {
     let bench = bench(&[], Leader::Commits);
     let ended = Persistence { incarnation: INCARNATION + 1, ..PERSISTENT };
-    let stale = bench.proposals.in_one_entry(ended, || bench.proposals.enqueue(change(0)));
+    let stale = bench.proposals.persist(change(0), ended);
     assert_eq!(stale.await, Err(ErrorKind::NoQuorum));
     assert_eq!(bench.proposals.enqueue(change(1)).await, Ok(Outcome::Applied));
     assert_eq!(bench.world().applied, [change(1)]);

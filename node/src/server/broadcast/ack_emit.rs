@@ -80,14 +80,6 @@ impl AckEmit {
         }
     }
 
-    /// Separates the outcome of the emit from its answers, which can then be read as they come.
-    pub(crate) fn into_parts(self) -> (Agreed, Option<AnswersFuture>) {
-        match self.sent {
-            Ok((receipt, answers)) => (receipt.into(), Some(answers)),
-            Err(error) => (Agreed::refused(error), None),
-        }
-    }
-
     /// Waits for the answer of a single recipient, and decodes it. A tuple takes several
     /// arguments, any other type takes the first.
     pub async fn answer<T: DeserializeOwned>(self) -> Result<T, AckError> {

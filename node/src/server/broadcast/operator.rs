@@ -59,8 +59,6 @@ pub struct Operator {
     is_by_rooms: bool,
     /// Two session filters contradict each other.
     has_contradiction: bool,
-    /// See [`with_checked_limits`](Self::with_checked_limits).
-    has_checked_limits: bool,
 }
 
 impl Operator {
@@ -72,29 +70,13 @@ impl Operator {
             timeout: DEFAULT_ACK_TIMEOUT,
             invalid: None,
             is_by_rooms: false,
-            has_checked_limits: false,
             has_contradiction: false,
         }
     }
 
-    pub(crate) fn with_filter(mut self, filter: Option<SessionFilter>) -> Self {
+    fn with_filter(mut self, filter: Option<SessionFilter>) -> Self {
         self.target.filter = filter.map(|it| self.adapter.cluster().prepare_filter(it));
         self
-    }
-
-    /// See [`Target::mark_volatile`].
-    pub(crate) fn mark_volatile(mut self) -> Self {
-        self.target.mark_volatile();
-        self
-    }
-
-    /// For the event of a worker, which the gateway has checked against that worker's limits.
-    pub(crate) fn with_checked_limits(self) -> Self {
-        Self { has_checked_limits: true, ..self }
-    }
-
-    pub(crate) fn with_target(self, target: Target) -> Self {
-        Self { target, ..self }
     }
 
     /// An operator for one socket, without the other members of the room that has its id as name.
@@ -254,10 +236,7 @@ impl Operator {
 
     fn check(&self, event: &Payload, wants_ack: bool) -> Result<(), Error> {
         check_event(event)?;
-        if !self.has_checked_limits {
-            self.adapter.check_limits(event, wants_ack)?;
-        }
-        Ok(())
+        Ok(self.adapter.check_limits(event, wants_ack)?)
     }
 
     fn payload(&self, event: &str, args: &impl Serialize) -> Result<Payload, Error> {
@@ -302,10 +281,6 @@ impl Operator {
             return Err(ErrorKind::BadTarget.into());
         }
         Ok(MemberLists::read(self.adapter.cluster(), self.adapter.name(), rooms)?.to_values())
-    }
-
-    pub(crate) fn target(&self) -> &Target {
-        &self.target
     }
 
     /// Calls `read` for each selected socket.

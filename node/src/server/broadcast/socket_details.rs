@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use tokio::time::Instant;
 
-use super::operator::Operator;
+use super::operator::{DEFAULT_ACK_TIMEOUT, Operator};
 use super::remote_sockets::RemoteSocket;
 use crate::adapter::Adapter;
 use crate::adapter::peers::Question;
@@ -93,8 +93,9 @@ impl DetailsReader {
     }
 
     /// For a caller that would ask again after a timeout.
-    pub(crate) fn patient(operator: &Operator, deadline: Option<Instant>) -> Self {
-        Self { started: None, deadline, ..Self::new(operator) }
+    pub(crate) fn patient(adapter: Arc<Adapter>, deadline: Option<Instant>) -> Self {
+        let timeout = DEFAULT_ACK_TIMEOUT;
+        Self { adapter, timeout, started: None, deadline, question_sizes: HashMap::new() }
     }
 
     async fn read_all(mut self, sockets: &[RemoteSocket]) -> Vec<Details> {

@@ -81,7 +81,7 @@ async fn marked_packet_is_dropped_once_a_later_packet_of_its_sender_is_delivered
     let (adapter, socket) = (&node.adapter, node.connect().await);
     let before = adapter.view().index();
     let logged = adapter.packet(Target::default(), event("logged"), EmitFlags::default(), None);
-    adapter.propose_packet(logged).await.unwrap();
+    adapter.propose_packet(logged, None).await.unwrap();
     take(&socket);
     let (sender, after) = (adapter.node_id(), adapter.view().index());
     for (from, applied, is_marked, name) in [

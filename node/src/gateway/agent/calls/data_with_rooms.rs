@@ -51,7 +51,7 @@ impl DataWithRooms {
             {
                 let Some(write) = self.take_write(link, *number) else { return };
                 let change = Change::CopyData(Box::new(write));
-                let receipt = link.cluster.raft().proposals().enqueue(change);
+                let receipt = link.cluster.raft().proposals().persist(change, link.as_reply());
                 link.pending.push_action(receipt.into(), PendingStep::Action, None);
             }
             _ => self.note_frame(link, frame),
@@ -85,7 +85,11 @@ impl DataWithRooms {
             }
             for write in sockets.into_iter().filter_map(|number| self.take_write(link, number)) {
                 let change = Change::CopyData(Box::new(write));
-                let _ = link.cluster.raft().proposals().enqueue_without_receipt(change);
+                let _ = link
+                    .cluster
+                    .raft()
+                    .proposals()
+                    .persist_without_receipt(change, link.as_reply());
             }
         }
         self.entry += 1;

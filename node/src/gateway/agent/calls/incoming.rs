@@ -1,15 +1,14 @@
-//! Decides whether a worker's next frame must wait, so that its program order holds.
+//! Holds the frames of a worker's message, and reads the facts on which the next one may wait.
 
 use std::collections::VecDeque;
 
 use bytestring::ByteString;
 
-use super::used_namespace::UsedNamespace;
-use crate::adapter::{Adapter, EmitFlags};
+use super::order::{self, Call, Fact};
 use crate::gateway::agent::cores::action_order::Mark;
 use crate::gateway::agent::link::Link;
 use crate::gateway::protocol::{
-    RouterSlot, SocketAction, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply, slot_of,
+    RouterSlot, SocketAction, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply,
 };
 use crate::state::{CallKey, MANY_SOCKETS, SocketId, State, Target};
 
@@ -28,38 +27,44 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
-    /// Whether a frame would overtake pending changes, because it does not go through the log.
-    /// Also paces a long message.
+    /// Whether the next frame must wait for pending changes.
     pub(crate) fn must_wait(
         &self,
         link: &Link,
         command: &WorkerCommand,
         own_slot: RouterSlot,
     ) -> bool {
-        let order = &link.pending.order;
-        match command {
-            WorkerCommand::Socket(
-                _,
-                SocketAction::Rooms { .. } | SocketAction::Disconnect { .. },
-            ) => self.must_pace_message(link),
-            WorkerCommand::Release | WorkerCommand::Reply(_, WorkerReply::Close { .. }) => {
-                !link.pending.is_empty()
-            }
+        let (call, socket, selection) = match command {
+            WorkerCommand::Socket(number, action) => (call_of(action), Some(*number), None),
+            WorkerCommand::Selected(selection, action) => (call_of(action), None, Some(selection)),
             WorkerCommand::Reply(number, WorkerReply::CheckEmit(_)) => {
-                slot_of(*number) == own_slot && has_logged_packet_for(link, SocketNumber(*number))
+                (Call::CheckEmit, Some(SocketNumber(*number)), None)
             }
-            &WorkerCommand::Socket(number, SocketAction::Emit { flags, .. }) => {
-                let socket = order.awaits(Mark::BeforeDirect).then(|| link.sockets.get(number));
-                (flags.direct && has_logged_packet_for(link, number))
-                    || socket.flatten().is_some_and(|it| waits_as_direct(&it.namespace, flags))
+            WorkerCommand::Release | WorkerCommand::Reply(_, WorkerReply::Close { .. }) => {
+                (Call::Close, None, None)
             }
-            &WorkerCommand::Selected(ref to, SocketAction::Emit { flags, .. }) => {
-                let namespace = || link.gateway.use_namespace(&to.namespace);
-                (flags.direct && has_logged_packet_in(link, &to.namespace, &to.rooms))
-                    || (order.awaits(Mark::BeforeDirect) && waits_as_direct(&namespace(), flags))
+            _ => return false,
+        };
+        order::must_wait(call, |fact| match (fact, socket, selection) {
+            (Fact::StepPending, ..) => !link.pending.is_empty(),
+            (Fact::ChangePending, ..) => link.pending.order.awaits(Mark::BeforeDirect),
+            (Fact::PacketPending, Some(number), _) => has_logged_packet_for(link, number),
+            (Fact::PacketPending, _, Some(it)) => {
+                has_logged_packet_in(link, &it.namespace, &it.rooms)
+            }
+            (Fact::DirectNamespace, Some(number), _) => {
+                link.sockets.get(number).is_some_and(|it| it.namespace.is_direct())
+            }
+            (Fact::DirectNamespace, _, Some(it)) => {
+                link.gateway.use_namespace(&it.namespace).is_direct()
+            }
+            (Fact::OwnSocket, Some(number), _) => number.slot() == own_slot,
+            // Before a call for a selection, a Node.js worker sends one frame for each own socket.
+            (Fact::LongMessage, Some(_), _) => {
+                self.frames.len() > LONG_MESSAGE && link.pending.len() >= CHANGES_AT_ONCE
             }
             _ => false,
-        }
+        })
     }
 
     /// Whether all frames wait for a sliced call.
@@ -73,11 +78,6 @@ impl Incoming {
         self.follows_sliced_call =
             link.cluster.raft().read_state(|state| state.running_call_with(key).is_some());
     }
-
-    /// Before a call for a selection, a Node.js worker sends one frame for each of its own sockets.
-    fn must_pace_message(&self, link: &Link) -> bool {
-        self.frames.len() > LONG_MESSAGE && link.pending.len() >= CHANGES_AT_ONCE
-    }
 }
 
 /// Without a quorum, later changes fail, and so overtake nothing. Acks must go on then.
@@ -85,13 +85,13 @@ fn can_overtake(link: &Link) -> bool {
     link.outage.waits_for_quorum() || !link.cluster.raft().proposals().is_fenced()
 }
 
-fn waits_as_direct(UsedNamespace { adapter, .. }: &UsedNamespace, flags: EmitFlags) -> bool {
-    adapter.is_direct(flags) && !may_log_volatile(adapter, flags)
-}
-
-/// Whether this is a volatile emit that never waits: see `cores/volatile_order.rs`.
-pub(crate) fn may_log_volatile(adapter: &Adapter, flags: EmitFlags) -> bool {
-    flags.volatile && !adapter.is_direct(EmitFlags { volatile: false, ..flags })
+pub(crate) fn call_of(action: &SocketAction) -> Call {
+    match action {
+        SocketAction::Emit { flags, .. } => Call::Emit(*flags),
+        SocketAction::Rooms { .. } => Call::Rooms,
+        SocketAction::Disconnect { .. } => Call::Disconnect,
+        SocketAction::SetSession(_) => Call::SessionWrite,
+    }
 }
 
 pub(crate) fn has_logged_packet_for(link: &Link, number: SocketNumber) -> bool {

@@ -1,13 +1,21 @@
-//! Carries out a worker's emits, joins, leaves and disconnects, in its order and only once.
+//! Carries out a worker's *calls*: its emits, joins, leaves, disconnects and session writes. Each
+//! takes effect once, and in the worker's order.
+//!
+//! 1. `incoming.rs` holds the frames of the worker's message until their turn has come.
+//! 2. `order.rs` decides whether a call waits, goes through the log, goes direct or fails.
+//! 3. `execute.rs` passes the call to the adapter. `entry.rs` adds its link and sequence number.
+//! 4. `pending_changes.rs` holds the steps that must follow its commit, such as acks.
+//! 5. `session.rs` tells the worker which calls are committed, and which ones it must resend.
 
 pub(super) mod data_with_rooms;
+pub(super) mod entry;
+pub(super) mod execute;
 pub(super) mod incoming;
 pub(super) mod last_changes;
-pub(super) mod numbered_calls;
+pub(super) mod order;
 pub(super) mod packet_check;
 pub(super) mod pending_changes;
-pub(super) mod repeated_calls;
 pub(super) mod room_changes;
+pub(super) mod session;
 pub(super) mod used_namespace;
 pub(super) mod waiting_removals;
-pub(super) mod worker_actions;

@@ -1,10 +1,10 @@
-//! Refuses a worker's emit or ack that exceeds the limits of a packet, before it is sent or stored.
+//! Refuses a worker's emit or ack that has a reserved name or exceeds the limits of a packet.
 
 use crate::gateway::agent::link::Link;
 use crate::gateway::agent::warnings::Refused;
 use crate::gateway::protocol::{SocketAction, SocketNumber, WorkerCommand, WorkerReply};
 use crate::protocol::socketio::Payload;
-use crate::server::ErrorKind;
+use crate::server::{ErrorKind, check_event};
 use crate::util::limits::shorten;
 
 enum OutgoingPacket<'a> {
@@ -32,7 +32,11 @@ pub(crate) fn admit_packet(link: &mut Link, command: &WorkerCommand) -> bool {
         OutgoingPacket::Event { payload, request } => (limits.check(payload), request),
         OutgoingPacket::Ack(payload) => (limits.check(payload), 0),
     };
-    let Err(error) = checked.map_err(ErrorKind::from) else { return true };
+    let checked = checked.map_err(ErrorKind::from).and_then(|()| match packet {
+        OutgoingPacket::Event { payload, .. } => check_event(payload).map_err(|error| error.kind()),
+        OutgoingPacket::Ack(_) => Ok(()),
+    });
+    let Err(error) = checked else { return true };
     let problem = match packet {
         OutgoingPacket::Event { payload, .. } => {
             let name = payload.event_name().unwrap_or_default();

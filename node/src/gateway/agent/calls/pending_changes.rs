@@ -58,8 +58,7 @@ pub(crate) enum PendingStep {
 /// An emit whose recipients answer.
 pub(crate) struct AckRequest {
     pub(crate) request: u64,
-    /// `None` if the emit was refused.
-    pub(crate) answers: Option<AnswersFuture>,
+    pub(crate) answers: AnswersFuture,
     pub(crate) timeout: Duration,
     pub(crate) namespace: Arc<UsedNamespace>,
     pub(crate) target: ActionTarget,
@@ -75,7 +74,7 @@ pub(crate) struct RoomChange {
     pub(crate) left: Rooms,
     /// The rooms of a join for [`ActionTarget::Selection`].
     pub(crate) joined: Box<[ByteString]>,
-    /// For [`ActionTarget::Selection`].
+    /// The target of such a join.
     pub(crate) selected: Option<Box<Target>>,
 }
 

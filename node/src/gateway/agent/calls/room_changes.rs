@@ -14,7 +14,8 @@ use crate::gateway::agent::requests::Requests;
 use crate::gateway::agent::warnings::Refused;
 use crate::gateway::protocol::{Frames, Json};
 use crate::gateway::room_limits::{exceeded_limit, log_disconnect};
-use crate::server::{ErrorKind, Operator};
+use crate::server::{ErrorKind, IntoRooms as _};
+use crate::state::Target;
 
 /// A confirmation waits this many times `cluster.lease` for other nodes, plus the stall grace. The
 /// cluster declares a silent node dead before that, even if it must elect a leader first.
@@ -93,7 +94,7 @@ fn report_failed_join(link: &mut Link, change: &RoomChange, error: ErrorKind) {
     link.warn_of_join_limit(change.request, error, &limit);
     for socket in sockets {
         log_disconnect(socket, &limit);
-        drop(Operator::for_socket(adapter.clone(), socket).disconnect_sockets(false));
+        drop(adapter.disconnect_matching(Target::by_id(socket.into_rooms()), false));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::adapter::Adapter;
+use crate::adapter::{Adapter, EmitFlags};
 use crate::gateway::Gateway;
 use crate::server::NamespaceGuard;
 
@@ -10,6 +10,12 @@ use crate::server::NamespaceGuard;
 pub(crate) struct UsedNamespace {
     pub(crate) adapter: Arc<Adapter>,
     _guard: Option<NamespaceGuard>,
+}
+
+impl UsedNamespace {
+    pub(crate) fn is_direct(&self) -> bool {
+        self.adapter.is_direct(EmitFlags::default())
+    }
 }
 
 impl AsRef<str> for UsedNamespace {

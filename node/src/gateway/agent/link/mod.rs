@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::calls::numbered_calls::NumberedCalls;
 use super::calls::pending_changes::PendingChanges;
+use super::calls::session::ClientSession;
 use super::calls::used_namespace::UsedNamespace;
 use super::cores::link_phase::LinkPhase;
 use super::cores::outage::Outage;
@@ -21,7 +21,7 @@ use crate::gateway::Gateway;
 use crate::gateway::placement::hash_of;
 use crate::gateway::protocol::{Hello, WorkerCommand};
 use crate::gateway::router::WorkerId;
-use crate::raft::{Persistence, ProposalQueue, Status};
+use crate::raft::Status;
 use worker_stream::StreamEnd;
 
 pub(super) struct Link {
@@ -39,23 +39,9 @@ pub(super) struct Link {
     pub(super) sockets: Sockets<UsedNamespace>,
     pub(super) outgoing: Outgoing,
     pub(super) pending: PendingChanges,
-    pub(super) calls: NumberedCalls,
+    pub(super) session: ClientSession,
     /// Set if the agent must carry out no further frame, although its node lives.
     pub(super) end: Option<StreamEnd>,
-}
-
-/// Makes proposed changes persistent, and puts them into one log entry.
-pub(super) struct OneEntry(ProposalQueue, Persistence);
-
-impl OneEntry {
-    pub(super) fn run<R>(self, propose: impl FnOnce() -> R) -> R {
-        self.0.in_one_entry(self.1, propose)
-    }
-
-    /// For the end of a channel, which must arrive even if the worker has another link.
-    pub(super) fn even_if_replaced(self) -> Self {
-        Self(self.0, Persistence { link: None, ..self.1 })
-    }
 }
 
 impl Link {
@@ -76,16 +62,9 @@ impl Link {
             sockets: Sockets::new(),
             outgoing: Outgoing::default(),
             pending: PendingChanges::default(),
-            calls: NumberedCalls::default(),
+            session: ClientSession::default(),
             end: None,
         }
-    }
-
-    pub(super) fn one_entry(&self) -> OneEntry {
-        let passes_fence = self.outage.waits_for_quorum();
-        let incarnation = self.outage.incarnation();
-        let persistence = Persistence { incarnation, passes_fence, link: self.calls.link };
-        OneEntry(self.cluster.raft().proposals().clone(), persistence)
     }
 
     pub(super) fn tell_own_router(&self, command: WorkerCommand) {

@@ -126,6 +126,5 @@ fn change(link: &Link, step: WorkerStep) -> Change {
 }
 
 fn propose_step(link: &Link, step: WorkerStep) -> Receipt {
-    let change = change(link, step);
-    link.one_entry().run(|| link.cluster.raft().proposals().enqueue(change))
+    link.cluster.raft().proposals().persist(change(link, step), link.as_agent())
 }

@@ -119,7 +119,7 @@ impl WorkerAgent {
         let routers = channels.routers.iter_mut().map(RouterChannel::export);
         let state = AgentState {
             id: link.id,
-            last_call: link.calls.last_run,
+            last_call: link.session.last_run,
             routers: routers.chain([own_router]).collect(),
             last_slot: channels.routers.last_slot(),
             sockets,
@@ -169,7 +169,7 @@ impl WorkerAgent {
             let part = state.split_to(state.len().min(STATE_PART_BYTES));
             channel.replies().push("state", format_args!("{id},{}", state.is_empty()));
             channel.replies().attach(&[part]);
-            flush(channel, &link.cluster, &mut link.pending);
+            flush(channel, link);
         }
         Ok(())
     }
@@ -213,7 +213,7 @@ impl WorkerAgent {
         let Self { link, channels, requests, .. } = self;
         let own_node = link.cluster.raft().node_id();
         link.id = state.id;
-        link.calls.last_run = state.last_call;
+        link.session.last_run = state.last_call;
         let sockets = (state.sockets, state.claims, state.stale_rooms);
         link.sockets.import(sockets, |name| link.gateway.use_namespace(name));
         link.outgoing = Outgoing::import(state.origins);

@@ -26,7 +26,7 @@ impl QuietTimer {
         };
         if link.phase.take_quiet(has_passed) {
             let drain = WorkerFrame::new(r#"["drain"]"#, WorkerCommand::Drain);
-            link.one_entry().run(|| {
+            link.queue().together(|| {
                 channels.pass_to_all(link, drain);
                 channels.flush_replies(link);
             });

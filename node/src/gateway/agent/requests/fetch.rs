@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::adapter::Adapter;
 use crate::gateway::agent::cores::open_requests::TaskResponse;
 use crate::gateway::protocol::{Frames, Json, name_for_worker};
-use crate::server::{Details, DetailsReader, Operator};
+use crate::server::{Details, DetailsReader};
 use crate::state::{MANY_SOCKETS, NodeId, SessionId, SocketId, SocketView, State, Target};
 
 /// A frame `sockets_part` ends with the row that reaches this size.
@@ -17,7 +17,7 @@ const PART_BYTES: usize = 128 << 10;
 
 pub(crate) struct Fetch {
     pub(crate) request: u64,
-    pub(crate) operator: Operator,
+    pub(crate) target: Target,
     pub(crate) adapter: Arc<Adapter>,
     /// Takes the frames `sockets_part`.
     pub(crate) parts: mpsc::Sender<TaskResponse>,
@@ -37,8 +37,7 @@ struct Selected {
 impl Fetch {
     /// Returns the frame `sockets`. `None` stands for an incomplete one without rows.
     pub(crate) async fn run(self) -> Option<Frames> {
-        let (request, adapter, target) =
-            (self.request, self.adapter.clone(), self.operator.target().clone());
+        let (request, adapter, target) = (self.request, self.adapter.clone(), self.target.clone());
         let is_large = adapter.view().selection_cost(adapter.name(), &target) >= MANY_SOCKETS;
         let select = move || select(&adapter.view(), adapter.name(), &target);
         let (_permit, selected) = if is_large {
@@ -47,7 +46,7 @@ impl Fetch {
             (None, select())
         };
         let (mut reader, mut rest) =
-            (DetailsReader::patient(&self.operator, self.deadline), selected.into_iter());
+            (DetailsReader::patient(self.adapter.clone(), self.deadline), selected.into_iter());
         let (mut rows, mut is_complete) = (String::new(), true);
         while rest.len() > 0 {
             // The worker will discard the rows, and ask again.

@@ -28,7 +28,8 @@ use super::requests::fetch::Fetch;
 use super::warnings::{Refused, code};
 use crate::gateway::protocol::{Frames, Json};
 use crate::gateway::router::WorkerQuestion;
-use crate::server::{MemberLists, Operator};
+use crate::server::MemberLists;
+use crate::state::Target;
 
 /// How long a `server_emit` waits for answers, as with the official adapters.
 const SERVER_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -59,7 +60,6 @@ impl Requests {
     /// Passes the acks of clients to the worker: an `answer` frame for each, and then `answered`.
     pub(super) fn await_acks(&mut self, link: &mut Link, open: AckRequest) {
         let AckRequest { request, answers, timeout, namespace, target } = open;
-        let Some(answers) = answers else { return link.outgoing.end_request(request, false) };
         self.limit_awaited_acks(link);
         let awaited = AwaitedAcks::new(request, answers, timeout, namespace);
         match target {
@@ -105,7 +105,7 @@ impl Requests {
     pub(super) fn fetch(
         &mut self,
         link: &mut Link,
-        (operator, namespace): (Operator, Arc<UsedNamespace>),
+        (target, namespace): (Target, Arc<UsedNamespace>),
         request: u64,
         confirmed: Vec<Confirmation>,
         deadline: Option<Instant>,
@@ -113,14 +113,14 @@ impl Requests {
         let task = TaskRequest::Fetch(request);
         let fetch = Fetch {
             request,
-            operator,
+            target,
             adapter: namespace.adapter.clone(),
             parts: self.responses.clone(),
             large_fetch: self.large_fetch.clone(),
             deadline,
         };
         let cluster = link.cluster.clone();
-        // The operator has a timeout of its own.
+        // Each question to a node has a timeout of its own.
         self.spawn(link, task, Duration::MAX, task.failure(), async move {
             // A node that does not confirm will not answer either. The result then says so.
             tokio::select! {

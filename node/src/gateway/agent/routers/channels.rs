@@ -6,7 +6,7 @@ use tracing::warn;
 
 use crate::adapter::Cluster;
 use crate::gateway::Gateway;
-use crate::gateway::agent::calls::pending_changes::{Confirmation, PendingChanges, PendingStep};
+use crate::gateway::agent::calls::pending_changes::{Confirmation, PendingStep};
 use crate::gateway::agent::cores::action_order::Mark;
 use crate::gateway::agent::cores::link_phase::LinkStep;
 use crate::gateway::agent::cores::router_channel::{Route, RouterChannel};
@@ -14,30 +14,36 @@ use crate::gateway::agent::cores::routers::Routers;
 use crate::gateway::agent::link::Link;
 use crate::gateway::agent::requests::Requests;
 use crate::gateway::protocol::{ChannelId, ChannelLoss, NoticeContent, RouterSlot};
+use crate::raft::Persistence;
 use crate::state::NodeId;
 
 /// Sends the replies, behind the pending changes.
-pub(crate) fn flush(channel: &mut RouterChannel, cluster: &Cluster, pending: &mut PendingChanges) {
-    match channel.flush(pending.order.awaits(Mark::Action)) {
-        Some(Route::Stream(number)) => send_now(channel, cluster, number),
+pub(crate) fn flush(channel: &mut RouterChannel, link: &mut Link) {
+    match channel.flush(link.pending.order.awaits(Mark::Action)) {
+        Some(Route::Stream(number)) => send_now(channel, &link.cluster, number),
         Some(Route::StreamAfterChanges(number)) => {
             let slot = channel.id().slot;
-            pending.push(None, PendingStep::Replies { slot, number, is_logged: false });
-            pending.order.mark(Mark::BeforeDirect);
+            link.pending.push(None, PendingStep::Replies { slot, number, is_logged: false });
+            link.pending.order.mark(Mark::BeforeDirect);
         }
-        Some(Route::Log) => flush_to_log(channel, cluster, pending),
+        Some(Route::Log) => flush_to_log(channel, link, Link::as_reply),
         None => {}
     }
 }
 
 /// Puts all unconfirmed replies into the log.
-fn flush_to_log(channel: &mut RouterChannel, cluster: &Cluster, pending: &mut PendingChanges) {
+fn flush_to_log(
+    channel: &mut RouterChannel,
+    link: &mut Link,
+    persistence: fn(&Link) -> Persistence,
+) {
     let numbers = channel.flush_to_log();
     for (number, (namespace, notice)) in channel.unconfirmed(numbers) {
-        let payload = notice.encode();
-        let receipt = cluster.propose_notice(channel.node(), namespace.clone(), payload);
+        let (payload, persistence) = (notice.encode(), Some(persistence(link)));
+        let receipt =
+            link.cluster.propose_notice(channel.node(), namespace.clone(), payload, persistence);
         let step = PendingStep::Replies { slot: channel.id().slot, number, is_logged: true };
-        pending.push(Some(receipt.into()), step);
+        link.pending.push(Some(receipt.into()), step);
     }
 }
 
@@ -64,8 +70,15 @@ pub(crate) fn report_refusal(channel: &RouterChannel, link: &Link) -> Option<Cha
         && channel.has_connections()
         && link.phase.is(LinkStep::Serving)
         && link.hello.abilities().is_replaced_by_reconnect();
-    let propose = || link.gateway.propose_closed(channel.node(), channel.id(), channel.received());
-    let is_told = is_lost && !link.one_entry().even_if_replaced().run(propose).has_failed();
+    let propose = || {
+        link.gateway.propose_closed(
+            channel.node(),
+            channel.id(),
+            channel.received(),
+            Some(link.as_agent()),
+        )
+    };
+    let is_told = is_lost && !propose().has_failed();
     is_told.then_some(ChannelLoss::Refused)
 }
 
@@ -84,7 +97,7 @@ impl Channels {
     /// Sends the replies for other nodes, so that the next direct packet cannot overtake them.
     pub(crate) fn flush_replies(&mut self, link: &mut Link) {
         for channel in self.routers.iter_mut() {
-            flush(channel, &link.cluster, &mut link.pending);
+            flush(channel, link);
         }
         link.pending.order.note_flush();
     }
@@ -92,20 +105,19 @@ impl Channels {
     /// Proposes the replies for other nodes, so that the next change cannot overtake them.
     pub(crate) fn flush_replies_to_log(&mut self, link: &mut Link) {
         for channel in self.routers.iter_mut() {
-            flush_to_log(channel, &link.cluster, &mut link.pending);
+            flush_to_log(channel, link, Link::as_reply);
         }
         link.pending.order.note_flush();
     }
 
     /// Tells the routers that the worker is gone. No change may be pending.
     pub(crate) fn finish_channels(&mut self, link: &mut Link) {
-        let cluster = &link.cluster;
         for channel in self.routers.iter_mut() {
             let number = channel.seal(true);
-            send_now(channel, cluster, number);
+            send_now(channel, &link.cluster, number);
             // The stream to the router may be what is broken.
-            if channel.is_open() && cluster.raft().is_out_of_service() {
-                flush_to_log(channel, cluster, &mut link.pending);
+            if channel.is_open() && link.cluster.raft().is_out_of_service() {
+                flush_to_log(channel, link, Link::as_agent);
             }
         }
     }
@@ -114,7 +126,7 @@ impl Channels {
     pub(crate) fn confirm_replies(&mut self, link: &mut Link) -> Vec<Confirmation> {
         let request = |channel: &mut RouterChannel| {
             let confirmation = channel.ask_for_confirmation()?;
-            flush(channel, &link.cluster, &mut link.pending);
+            flush(channel, link);
             Some(confirmation)
         };
         self.routers.iter_mut().filter_map(request).collect()

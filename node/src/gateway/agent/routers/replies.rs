@@ -6,7 +6,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::channels::{Channels, flush};
-use crate::adapter::EmitFlags;
 use crate::gateway::agent::calls::pending_changes::PendingStep;
 use crate::gateway::agent::cores::action_order::Mark;
 use crate::gateway::agent::link::Link;
@@ -116,14 +115,15 @@ impl Channels {
                 | WorkerReply::CheckEmit(_)
                 | WorkerReply::Close { .. }
                 | WorkerReply::WatchOutbox(_) = reply
-                && let Some(socket) = link.sockets.get(SocketNumber(number))
+                && let Some(mut socket) = link.sockets.get(SocketNumber(number))
             {
-                let adapter = &socket.namespace.adapter;
-                let is_direct = adapter.is_direct(EmitFlags::default());
-                if channel.has_other_namespace(adapter.name()) {
-                    flush(channel, adapter.cluster(), &mut link.pending);
+                if channel.has_other_namespace(socket.namespace.adapter.name()) {
+                    flush(channel, link);
+                    socket =
+                        link.sockets.get(SocketNumber(number)).expect("a flush ends no socket");
                 }
-                channel.set_namespace(adapter.name(), is_direct);
+                let is_direct = socket.namespace.is_direct();
+                channel.set_namespace(socket.namespace.adapter.name(), is_direct);
                 if matches!(reply, WorkerReply::Ack(..)) && !is_direct {
                     link.pending.order.note_unsent_ack(socket.id);
                 }
@@ -143,7 +143,7 @@ impl Channels {
     }
 
     pub(crate) fn reply_for_worker(&mut self, link: &mut Link, number: u64, reply: WorkerFrame) {
-        link.one_entry().run(|| {
+        link.queue().together(|| {
             self.pass_on(link, number, reply);
             self.flush_replies(link);
         });
@@ -176,7 +176,7 @@ impl Channels {
         ack: u64,
         answer: Payload,
     ) {
-        let channel = self.channel_id(link);
+        let (channel, persistence) = (self.channel_id(link), Some(link.as_reply()));
         let Some(known) = link.sockets.get_mut(socket) else { return };
         let socket = socket.without_slot();
         let adapter = &known.namespace.adapter;
@@ -194,8 +194,12 @@ impl Channels {
         let notice = Notice::new(channel, 0, NoticeContent::Ack { socket, ack });
         let notice = notice.with(answer.json.clone(), answer.attachments.clone());
         let payload = notice.encode();
-        let receipt =
-            adapter.cluster().propose_notice(channel.node, adapter.name().clone(), payload);
+        let receipt = adapter.cluster().propose_notice(
+            channel.node,
+            adapter.name().clone(),
+            payload,
+            persistence,
+        );
         link.pending.push(Some(receipt.into()), PendingStep::Ack { socket, ack, answer });
         known.last_ack = link.pending.order.last();
         link.pending.order.mark(Mark::BeforeDirect);
@@ -208,7 +212,7 @@ impl Channels {
         step: PendingStep,
         packet_of: Option<&Namespace>,
     ) {
-        if action.has_failed() {
+        if action.has_failed() && !matches!(step, PendingStep::Volatile) {
             self.fail_message(link);
         }
         link.pending.push_action(action, step, packet_of)

@@ -1,7 +1,9 @@
-//! Lets the numbered calls of a worker outlive its link, and tells the worker which are settled.
+//! Applies each call of a worker once, although the worker resends calls on its next link.
 //!
-//! The state has the number of the last applied call (`state/callers.rs`). A new link shuts the old
-//! one out in the log. The worker then repeats its later calls: see `repeated_calls.rs`.
+//! This is the pattern of *client sessions* (Ongaro, "Consensus: Bridging Theory and Practice",
+//! section 6.3), with the worker's process as the client. Each call has a sequence number, and the
+//! state has that of the last applied one (`state/callers.rs`). A new link first shuts the old one
+//! out in the log. Its `welcome` then tells the worker which calls it must resend.
 
 use crate::gateway::agent::link::Link;
 use crate::gateway::agent::link::worker_stream::StreamEnd;
@@ -15,7 +17,7 @@ use crate::state::{Caller, CallerLink, CallerUp, Calls, Change};
 const SETTLE_BYTES: usize = 256 << 10;
 
 #[derive(Default)]
-pub(crate) struct NumberedCalls {
+pub(crate) struct ClientSession {
     /// Set once the link is in the log, or in the queue before all its calls.
     pub(crate) link: Option<CallerLink>,
     pub(crate) last_run: u64,
@@ -31,7 +33,7 @@ pub(crate) struct NumberedCalls {
     pub(crate) follows_restart: bool,
 }
 
-impl NumberedCalls {
+impl ClientSession {
     pub(crate) fn note_run(&mut self, number: u64, bytes: usize, is_queued: bool) {
         self.last_run = number;
         self.bytes += bytes;
@@ -56,11 +58,12 @@ impl Link {
         let holder = self.gateway.config.placement.is_some().then(|| self.holder_name());
         let up = CallerUp { link, agent: self.id, sent: hello.sent, holder };
         let previous = raft.read_state(|state| state.caller(link.process));
-        self.calls.follows_restart = raft.is_single_node()
+        self.session.follows_restart = raft.is_single_node()
             && previous.is_some_and(|row| row.incarnation != self.outage.incarnation());
-        let propose = || raft.proposals().enqueue_without_receipt(Change::CallerUp(up.into()));
-        self.calls.link = self.one_entry().run(propose).ok().map(|()| link);
-        self.calls.link.is_some()
+        let change = Change::CallerUp(up.into());
+        let admission = raft.proposals().persist_without_receipt(change, self.as_agent());
+        self.session.link = admission.ok().map(|()| link);
+        self.session.link.is_some()
     }
 
     /// The name under which the worker holds placement keys.
@@ -74,10 +77,10 @@ impl Link {
             return Err(StreamEnd::Replaced);
         }
         let row = self.caller();
-        self.calls.outdated = row.map_or(0, |row| row.outdated);
+        self.session.outdated = row.map_or(0, |row| row.outdated);
         let applied = row.map_or(0, |row| row.applied);
         // The `welcome` of a move has no `settled`, so the next tick sends it.
-        self.calls.told = self.hello.ticket.is_none().then_some(applied);
+        self.session.told = self.hello.ticket.is_none().then_some(applied);
         #[cfg(feature = "planted-bugs")]
         if GatewayBug::CallsRepeatTwice.is_planted() {
             return Ok(0);
@@ -86,18 +89,18 @@ impl Link {
     }
 
     fn caller(&self) -> Option<Caller> {
-        let link = self.calls.link?;
+        let link = self.session.link?;
         self.cluster.raft().read_state(|state| state.caller(link.process))
     }
 
     /// Whether the state skips the changes of this link.
     pub(crate) fn is_replaced(&self) -> bool {
-        self.caller().zip(self.calls.link).is_some_and(|(row, link)| row.link > link.number)
+        self.caller().zip(self.session.link).is_some_and(|(row, link)| row.link > link.number)
     }
 
     /// True even if the agent has stopped waiting for these calls.
     pub(crate) fn has_uncommitted_calls(&self) -> bool {
-        self.caller().is_some_and(|row| row.applied < self.calls.last_queued)
+        self.caller().is_some_and(|row| row.applied < self.session.last_queued)
     }
 
     /// A node without a lease cannot tell a cut from a lost quorum. So the worker keeps even the
@@ -108,12 +111,12 @@ impl Link {
             return;
         }
         let settled = match self.caller() {
-            Some(row) if row.applied < self.calls.last_queued => row.applied,
-            _ => self.calls.last_run,
+            Some(row) if row.applied < self.session.last_queued => row.applied,
+            _ => self.session.last_run,
         };
-        if self.calls.told.is_none_or(|told| told < settled) {
-            self.calls.told = Some(settled);
-            self.calls.bytes = 0;
+        if self.session.told.is_none_or(|told| told < settled) {
+            self.session.told = Some(settled);
+            self.session.bytes = 0;
             self.outgoing.queue_frame("settled", format_args!("{settled}"));
         }
     }
@@ -121,10 +124,10 @@ impl Link {
     /// Called at the end of the link. A single node delivers most emits without the log.
     pub(crate) fn log_last_call(&self) {
         let raft = self.cluster.raft();
-        if let Some(link) = self.calls.link.filter(|_| raft.is_single_node()) {
-            let calls = Change::Calls(Calls { link, last: self.calls.last_run, count: 0 });
+        if let Some(link) = self.session.link.filter(|_| raft.is_single_node()) {
+            let calls = Change::Calls(Calls { link, last: self.session.last_run, count: 0 });
             // A queue that refuses this is not idle, so the last emits are in the log.
-            let _ = self.one_entry().run(|| raft.proposals().enqueue_without_receipt(calls));
+            let _ = raft.proposals().persist_without_receipt(calls, self.as_agent());
         }
     }
 }

@@ -1,0 +1,38 @@
+//! Says how an agent's changes enter the log: together, persistently, and under the worker's link.
+
+use crate::gateway::agent::link::Link;
+use crate::raft::{Persistence, ProposalQueue};
+use crate::server::ErrorKind;
+
+/// Whether the queue has accepted the change of a call. `None` if the call has proposed nothing.
+pub(crate) type Admission = Option<Result<(), ErrorKind>>;
+
+impl Link {
+    /// A handle for [`ProposalQueue::together`] that does not borrow the link.
+    pub(crate) fn queue(&self) -> ProposalQueue {
+        self.cluster.raft().proposals().clone()
+    }
+
+    /// For a change of the agent itself. It must arrive even if the worker has another link.
+    pub(crate) fn as_agent(&self) -> Persistence {
+        let incarnation = self.outage.incarnation();
+        Persistence {
+            incarnation,
+            passes_fence: self.outage.waits_for_quorum(),
+            link: None,
+            call: 0,
+        }
+    }
+
+    /// For acks, `done` and `data`. The state skips them together with the calls before them.
+    pub(crate) fn as_reply(&self) -> Persistence {
+        Persistence { link: self.session.link, ..self.as_agent() }
+    }
+
+    /// For the call with this sequence number, or with 0 for one that the worker does not resend.
+    /// A removal waits for the quorum without a limit.
+    pub(crate) fn as_call(&self, call: u64, is_removal: bool) -> Persistence {
+        let reply = self.as_reply();
+        Persistence { call, passes_fence: reply.passes_fence || is_removal, ..reply }
+    }
+}
