@@ -62,6 +62,8 @@ class Player:
             case "lose link", _:
                 self.link.close()
                 outbound.fail_link()
+            case "end socket", number:
+                self.sockets[number].is_stale = True
             case "event", event:
                 outbound.change_role(event)
             case "losses", parts:

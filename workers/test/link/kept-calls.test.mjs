@@ -132,6 +132,18 @@ test("the effects of a held event get numbers, because its done has left", async
   assert.deepEqual(await numbered(link), ["1 held", "2 held, after a promise"]);
 });
 
+test("a held event uses the name of its socket if the node has reported the end meanwhile", async (t) => {
+  const { io, link } = await scriptedServer(t, { socket_names: true });
+  const socket = await admit(io, link, 1, RECOVERY);
+  socket.on("wait", () => io.confirmRooms()).on("work", () => socket.leave("deck"));
+  link.send(event(1, "wait"), event(1, "work"), ["disconnected", 1, "transport close"]);
+  const ask = (await link.take("sockets_join")).at(-1);
+  await sync(link);
+  link.send(["answered", ask, true]);
+  await link.take("leave");
+  assert.deepEqual(link.calls, [[1, ["leave", ["/", "s1", "7.1"], ["deck"]]]]);
+});
+
 test("a new link gets the unsettled calls with their sockets' names, and then the backlog", async (t) => {
   const { io, link, relink, socket, breakLink } = await start(t, {}, RECOVERY);
   for (const name of ["settled", "committed", "sent"]) io.emit(name);

@@ -49,6 +49,7 @@ class Player {
         this.link.isOpen = false;
         outbound.failLink();
       },
+      "end socket": () => (this.sockets.get(value).isStale = true),
       event: () => outbound.changeRole(value),
       losses: () => assertContain(outbound.losses(), value),
       decide: () => assert.equal(outbound.decide(...value.slice(0, 3)), value[3], String(value)),

@@ -149,7 +149,8 @@ class ClusterAdapter extends Adapter {
 
   /** @type {(effect: "join" | "leave", id: string, isChange: () => boolean) => boolean} */
   #dropsChange(effect, id, isChange) {
-    const handle = this.handles.get(id);
+    // While `disconnecting` runs, a change applies only to this worker's copy of the rooms.
+    const handle = this.handles.get(id)?.hasEnded ? undefined : this.handles.get(id);
     return gate(this.#worker, effect, handle, handle && isChange) === "drop";
   }
 
@@ -244,7 +245,7 @@ class ClusterAdapter extends Adapter {
   broadcast(packet, options) {
     /** @type {SocketHandle | undefined} */
     const sender = /** @type {any} */ (options.flags)?.[SENDER];
-    if (sender && isOverdue(sender) && gate(this.#worker, "emit", sender) === "drop") return;
+    if (sender?.isLingering && isOverdue(this.#worker) && gate(this.#worker, "emit", sender) === "drop") return;
     if (sender) options = { ...options, rooms: new Set([sender.id]) };
     if (packet.id === undefined && !sender?.isInRecoveryCheck) return this.emitToClients(packet, options);
     // With `connectionStateRecovery`, `socket.emit` comes here, also when it wants an ack.

@@ -10,7 +10,7 @@ const { Role, nextRole } = require("../standby/role");
 /** @import { Caller, Effect, Target } from "./rules" */
 /**
  * @typedef {Pick<import("../link/link").Link, "isOpen" | "isImmediate" | "write">} Link
- * @typedef {{ namespace: string, id: string, claim: string | null, link: Link }} SocketRef
+ * @typedef {{ namespace: string, id: string, claim: string | null, link: Link, isStale: boolean }} SocketRef
  */
 
 /** Only effects and removals get a sequence number. A removal is a leave or a disconnect. */
@@ -41,6 +41,8 @@ class Outbound {
   role = Role.UNKNOWN;
   /** Whether the last `welcome` had the placement "single". */
   isSingle = false;
+  /** Whether the node takes the name of a socket in a new call. Nodes of 0.2.0 take it only in a resent call. */
+  takesNames = false;
   /** The calls and frames that were dropped since the last report to a node. */
   dropped = 0;
   /** @type {Link | undefined} */
@@ -54,7 +56,7 @@ class Outbound {
   /** @type {{ frames: string[], attachments: (readonly Buffer[])[], sockets: (SocketRef | undefined)[], sizes: number[] }} */
   #unacknowledged = { frames: [], attachments: [], sockets: [], sizes: [] };
   #unacknowledgedBytes = 0;
-  /** @type {{ frame: string, attachments: readonly Buffer[], kind: number }[]} the calls that wait for a link or a role */
+  /** @type {{ frame: string, attachments: readonly Buffer[], kind: number, socket?: SocketRef }[]} the calls that wait for a link or a role */
   #held = [];
   #heldBytes = 0;
   /** @type {number | undefined} the bytes of removals beyond the limit, or nothing if no call has met the limit */
@@ -86,25 +88,30 @@ class Outbound {
    * @type {(frame: string, attachments: readonly Buffer[], kind: number, socket?: SocketRef) => boolean}
    */
   send(frame, attachments, kind, socket) {
-    if (socket && !socket.link.isOpen) return this.#addForResend(frame, attachments, kind, socket);
-    const decision = socket ? "send" : this.decide(kind === Kind.SERVER_EVENT ? "server event" : "emit");
-    if (decision !== "send") return decision === "hold" && this.hold(frame, attachments, kind);
-    // The next worker would repeat an immediate effect, so this worker must not resend it.
-    const isImmediate = kind === Kind.EFFECT && this.#link?.isImmediate;
+    const isOwn = socket && !socket.isStale;
+    if (isOwn && !socket.link.isOpen) return this.#addForResend(frame, attachments, kind, socket);
+    const decision = isOwn ? "send" : this.decide(kind === Kind.SERVER_EVENT ? "server event" : "emit");
+    if (decision !== "send") return decision === "hold" && this.hold(frame, attachments, kind, socket);
+    // The next worker would repeat an immediate effect, but it has no object for a socket that has ended here.
+    const isImmediate = kind === Kind.EFFECT && this.#link?.isImmediate && !socket?.isStale;
     return this.#write(frame, attachments, isImmediate ? Kind.TRANSIENT : kind, socket);
   }
 
-  /** @type {(frame: string, attachments: readonly Buffer[], kind: number, index?: number) => boolean} */
-  hold(frame, attachments, kind, index = this.#held.length) {
+  /** @type {(frame: string, attachments: readonly Buffer[], kind: number, socket?: SocketRef, index?: number) => boolean} */
+  hold(frame, attachments, kind, socket, index = this.#held.length) {
     const bytes = frameBytes(frame, attachments);
     if (!this.#hasRoom(kind, bytes, FULL)) return false;
-    this.#held.splice(index, 0, { frame, attachments, kind });
+    this.#held.splice(index, 0, { frame, attachments, kind, socket });
     this.#heldBytes += bytes;
     return true;
   }
 
   /** @type {Outbound["send"]} */
   #write(frame, attachments, kind, socket) {
+    // Only a resent `data` may have a name.
+    if (socket?.isStale && this.takesNames && !frame.startsWith('["data'))
+      return this.#write(withSocketName(frame, socket), attachments, kind);
+    if (socket && socket.link !== this.#link) return false;
     const hasNumber =
       isNumbered(kind) && (!this.#isFenced || this.#hasRoom(kind, frameBytes(frame, attachments), FENCED));
     const bytes = this.#link?.write(frame, attachments, hasNumber ? this.#lastSequence + 1 : 0) ?? 0;
@@ -119,7 +126,7 @@ class Outbound {
     // The call must not overtake held calls.
     for (const call of this.isSingle && this.#mutesStandby ? [] : this.#takeHeld()) {
       if (!isNumbered(call.kind)) this.hold(call.frame, call.attachments, call.kind);
-      else this.#addUnacknowledged(call.frame, call.attachments, frameBytes(call.frame, call.attachments));
+      else this.#addUnacknowledged(call.frame, call.attachments, frameBytes(call.frame, call.attachments), call.socket);
     }
     this.#addUnacknowledged(frame, attachments, bytes, socket);
     return true;
@@ -164,8 +171,9 @@ class Outbound {
     return { process: this.#process, link: ++this.#linkCount, sent: this.#lastSequence };
   }
 
-  /** @type {(welcome: Pick<import("../link/frames").Welcome, "settled" | "placement">, link: Link) => void} */
-  beginLink({ settled, placement }, link) {
+  /** @type {(welcome: Pick<import("../link/frames").Welcome, "settled" | "placement" | "socket_names">, link: Link) => void} */
+  beginLink({ settled, placement, socket_names: takesNames = false }, link) {
+    this.takesNames = takesNames;
     this.#link = link;
     this.#hasLinkFailed = false;
     this.#usedReserve = undefined;
@@ -205,8 +213,8 @@ class Outbound {
     this.role = nextRole(this.role, event);
     const decision = this.decide("emit");
     if (this.#held.length === 0 || decision === "hold" || !this.#link?.isOpen) return;
-    for (const { frame, attachments, kind } of this.#takeHeld())
-      if (decision === "send" || kind === Kind.SERVER_EVENT) this.#write(frame, attachments, kind);
+    for (const { frame, attachments, kind, socket } of this.#takeHeld())
+      if (decision === "send" || kind === Kind.SERVER_EVENT) this.#write(frame, attachments, kind, socket);
   }
 
   /** Describes the calls that are lost if the worker stops now. A healthy node still commits the unacknowledged ones. */

@@ -5,10 +5,10 @@ const { Role } = require("../standby/role");
 
 /**
  * @typedef {"emit" | "ask" | "join" | "leave" | "session" | "disconnect" | "server event"} Effect "ask" is an ack, or an emit that wants one
- * @typedef {"other" | "stale disconnect" | "second run"} Caller
- * @typedef {"cluster" | "connected" | "released" | "overdue" | "key moved" | "ended"} Target
- *   "cluster" stands for rooms and other workers. The other values are states of one socket: a stopping worker has
- *   handed a "released" socket over, and that socket becomes "overdue" at the end of the drain timeout.
+ * @typedef {"other" | "own disconnect" | "stale disconnect" | "second run"} Caller
+ * @typedef {"cluster" | "connected" | "away" | "released" | "overdue" | "key moved" | "ended"} Target
+ *   "cluster" stands for rooms and other workers. A socket is "away" if it has ended in this worker, but may recover or
+ *   be connected elsewhere. Once the worker stops, such a socket is "released", and after the drain timeout "overdue".
  * @typedef {"send" | "hold" | "drop"} Decision
  */
 
@@ -20,8 +20,10 @@ function decide(effect, caller, target, role, isLinked) {
   if (caller === "second run" && effect !== "ask") return "drop";
   if (target === "connected") return "send";
   if (target === "ended") return "drop";
-  // With placement, another worker has the socket's key, so this worker's memory may be stale.
-  if (target === "key moved") return "drop";
+  // A `disconnect` handler cleans up its own socket, which must not change the socket that the client recovers.
+  if (caller === "own disconnect" && effect !== "emit" && effect !== "ask") return "drop";
+  // With placement, another worker may have the socket's key, so this worker's memory may be stale. A removal is safe.
+  if (target === "key moved" && effect !== "leave" && effect !== "disconnect") return "drop";
   // Shutdown code disconnects the sockets that it remembers, which must not undo their handover.
   if ((target === "released" || target === "overdue") && effect === "disconnect") return "drop";
   // The timers of a stopped worker would duplicate the emits of the next worker.

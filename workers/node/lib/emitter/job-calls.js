@@ -91,7 +91,7 @@ class JobCalls {
       if (!worker.options.keepsAdapter && !worker.allowsUse("calls")) return false;
       const takeBack = () => {
         if (worker.link) worker.outbound.send(frame, attachments, kind);
-        else if (!worker.outbound.hold(frame, attachments, kind, this.#returned++)) this.#dropped += 1;
+        else if (!worker.outbound.hold(frame, attachments, kind, undefined, this.#returned++)) this.#dropped += 1;
       };
       if (this.#post([frame, attachments], takeBack)) return true;
     }

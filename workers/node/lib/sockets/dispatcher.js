@@ -125,6 +125,7 @@ class Dispatcher {
   stoppedAt = 0;
   maxDataBytes = Infinity;
   hasRecovery = false;
+  recoveryWindowMs = 0;
   /** @type {"dialling" | "serving" | "drained" | "released"} */
   state = "dialling";
   /** Whether the frame `release` was sent. From then on, other workers can have the sockets. */
@@ -251,6 +252,9 @@ class Dispatcher {
     const connection = this.#connectionOf(frame);
     if (frame[0] === "event") this.adoptions.holdFrames(this.handles.get(frame[1]));
     if (!connection?.heldFrames?.isHolding) return this.#handle(frame, connection);
+    // The node forgets the socket's number at the `done` of this frame, although earlier handlers still wait.
+    const ended = frame[0] === "disconnected" && this.handles.get(frame[1]);
+    if (ended) ended.isStale = true;
     connection.heldFrames.add(() => {
       this.#heldStep = ++this.link.step;
       this.#handle(frame, connection);
@@ -339,6 +343,8 @@ class Dispatcher {
     this.maxDataBytes = welcome.max_data_bytes;
     this.#maxMessageBytes = welcome.max_message_bytes;
     this.hasRecovery = hasRecovery(welcome.settings);
+    this.recoveryWindowMs = welcome.recovery_window_ms ?? 0;
+    this.worker.outbound.takesNames = welcome.socket_names ?? false;
     this.placement = welcome.placement ?? null;
     this.worker.engine.nodeAllowsEio3 = Boolean(welcome.settings["engine.allow_eio3"]);
     this.worker.verdicts.connectTimeoutMs = welcome.settings["socketio.connect_timeout"];

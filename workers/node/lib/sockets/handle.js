@@ -47,6 +47,10 @@ class SocketHandle {
   cause;
   /** Whether its `connection` handlers have started here. */
   wasServed = false;
+  /** Whether calls need the socket's name, because the node may have forgotten its number. */
+  isStale = false;
+  /** After the end: until when calls may reach the socket by its name, by `performance.now()`. */
+  reachableUntil = 0;
   eventsInMiddleware = 0;
   /** When the last event without an ack was read. Its handler may go on without a sign of that. */
   lastUnackedAt = -Infinity;
@@ -90,6 +94,7 @@ class SocketHandle {
     this.id = id;
     this.namespace = namespace;
     this.claim = connect.claim;
+    this.hasRecovery = connect.hasRecovery;
     this.recovered = connect.recovered;
     this.initialRooms = rooms;
     this.session = new SessionCopy(session);
@@ -119,13 +124,25 @@ class SocketHandle {
     return this.phase === Phase.ADMITTING && this.origin === Origin.RECOVERED;
   }
 
-  /**
-   * Sends a frame about this socket, unless the link no longer reaches it.
-   * @param {import("../link/frames").SocketCall} call
-   */
-  send(...[kind, ...fields]) {
-    if (!this.hasEnded || (this.cause === Cause.HANDED_OVER && this.link.isLingering))
-      this.#write(JSON.stringify([kind, this.number, ...fields]), NO_ATTACHMENTS, KINDS[kind]);
+  /** Whether a stopped worker has handed the socket over, and its number is still valid. */
+  get isLingering() {
+    return this.cause === Cause.HANDED_OVER && this.link.isLingering && this.link.isOpen;
+  }
+
+  /** After the end: the application's new socket with the same id, if the client has returned to this worker. */
+  get successor() {
+    const socket = this.socket.adapter.handles.get(this.id)?.socket;
+    return socket !== this.socket && socket?.connected ? socket : undefined;
+  }
+
+  /** @param {import("../link/frames").SocketCall} call that is sent unless the socket has ended */
+  send(...call) {
+    if (!this.hasEnded) this.sendByName(...call);
+  }
+
+  /** @param {import("../link/frames").SocketCall} call that has passed the gate, so it is also sent after the end */
+  sendByName(...[kind, ...fields]) {
+    this.#write(JSON.stringify([kind, this.number, ...fields]), NO_ATTACHMENTS, KINDS[kind]);
   }
 
   /**
@@ -255,6 +272,7 @@ class SocketHandle {
     if (packet.type === PacketType.DISCONNECT) return this.disconnect(false);
     if (packet.type !== PacketType.EVENT && packet.type !== PacketType.ACK) return;
     if (gate(this.worker, packet.id === undefined ? "emit" : "ask", this) === "drop") return;
+    if (this.hasEnded && !this.isLingering) return this.#emitByName(packet, flags);
     const { connection, link } = this;
     // Socket.IO drops a volatile packet while it is writing the previous packet.
     if (flags.volatile && connection.writtenAt === link.step) return;
@@ -276,6 +294,18 @@ class SocketHandle {
       if (!isWritten) this.dispatcher.questions.end(ask, false);
     }
     if (connection.isWatched) connection.notifyPacket({ ...packet, nsp: this.namespace }, flags);
+  }
+
+  /** @type {(packet: import("./engine").Packet, flags: Flags) => void} */
+  #emitByName({ data }, flags) {
+    const { json, attachments } = encode(data);
+    const bits = flagBits(flags);
+    const fields = `${json},${attachments.length},${bits},0,0]`;
+    if (kindOfEmit(bits, 0) === Kind.EFFECT)
+      return void this.#write(`["send",${this.number},${fields}`, attachments, Kind.EFFECT);
+    // A name needs a sequence number. So volatile and direct emits go to the socket's room, without its guests.
+    const target = JSON.stringify(["emit", this.namespace, [this.id], [`flotilla:room:${this.id}`]]).slice(0, -1);
+    this.worker.link?.write(`${target},${fields}`, attachments);
   }
 
   /**
@@ -392,9 +422,9 @@ class SocketHandle {
   setSession(changes) {
     const { values } = this.session;
     const isChange = () => !isDeepStrictEqual(values, applyChanges(values, changes));
-    if (gate(this.worker, "session", this, isChange) === "drop") return;
-    this.session.write(changes);
-    this.send("set_session", changes.set, changes.remove);
+    const isDropped = gate(this.worker, "session", this, isChange) === "drop";
+    if (!isDropped || this.hasEnded) this.session.write(changes);
+    if (!isDropped) this.sendByName("set_session", changes.set, changes.remove);
   }
 
   get data() {

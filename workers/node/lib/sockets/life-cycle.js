@@ -29,6 +29,8 @@ const Cause = { REFUSED: 0, DISCONNECTED: 1, REPLACED: 2, HANDED_OVER: 3, LINK_L
 const MAX_HANDLER_MS = 60_000;
 /** How long a socket that returns to this worker waits for those handlers. Its client's events wait, too. */
 const RETURN_WAIT_MS = 5000;
+/** How long calls reach a socket that a running worker has handed over, if the recovery window is shorter. */
+const HANDED_OVER_MS = 120_000;
 const LATE_EMIT =
   "This stopped worker still emits on a socket that it has handed over, and FLOTILLA_WORKER_DRAIN_TIMEOUT has passed. Such emits are dropped. " +
   "A stop runs no disconnect handler, so clear the socket's timers at SIGTERM, or call process.exit() after `await io.close()`. " +
@@ -61,14 +63,15 @@ function gate(worker, effect, target, changes) {
   const handle = run && run.phase === run.handle.phase ? run.handle : undefined;
   const isStale = handle?.cause === Cause.HANDED_OVER;
   const isSecond = !isStale && changes && !hasPassedGate && isRepeated(effect, handle, target, changes);
-  const caller = isStale ? "stale disconnect" : isSecond ? "second run" : "other";
+  const isOwnEnd = target?.hasEnded && target === handle;
+  const caller = isStale ? "stale disconnect" : isSecond ? "second run" : isOwnEnd ? "own disconnect" : "other";
   const state = target ? stateOf(target, effect) : "cluster";
   const decision = worker.outbound.decide(effect, caller, state);
   if (decision !== "drop") return decision;
   debug("dropping the effect %s, with the caller %s and the target %s", effect, caller, state);
   if (caller !== "other" || target?.cause !== Cause.HANDED_OVER || !target.wasServed) return decision;
   if (state === "overdue" && effect === "emit") warnNow("late emit", LATE_EMIT);
-  else if (worker.isStopped && (!worker.link || state === "key moved")) worker.warnOfLostCall();
+  else if (worker.isStopped && (!worker.link || target.dispatcher.placement)) worker.warnOfLostCall();
   else warnNow("handed over", HANDED_OVER);
   return decision;
 }
@@ -76,18 +79,26 @@ function gate(worker, effect, target, changes) {
 /** @type {(handle: SocketHandle, effect: Effect) => Target} */
 function stateOf(handle, effect) {
   if (!handle.hasEnded) return "connected";
-  if (handle.cause !== Cause.HANDED_OVER || !handle.wasServed)
-    return effect === "emit" || effect === "ask" ? "ended" : "connected";
-  if (handle.dispatcher.placement) return "key moved";
-  if (!handle.link.isLingering || !handle.link.isOpen) return "ended";
-  return isOverdue(handle) ? "overdue" : "released";
+  const { dispatcher, worker } = handle;
+  const isStopping = worker.isStopped || worker.isExiting;
+  const hasLostKey = dispatcher.placement && dispatcher.hasLetGo;
+  if (!handle.wasServed || (isStopping && (hasLostKey || !worker.link))) return "ended";
+  // An ack cannot outlast the number of its socket.
+  if (effect === "ask" && !handle.isLingering) return "ended";
+  // As in Socket.IO, a timer that was never cleared cannot disconnect a client long after it has recovered.
+  const hasReturned = effect !== "disconnect" && handle.successor;
+  const isReachable = worker.outbound.takesNames && performance.now() < handle.reachableUntil;
+  if (!hasReturned && !isReachable && !handle.isLingering) return "ended";
+  // With the placement "single", the role says whether the key has moved.
+  if (hasLostKey && dispatcher.placement !== "single") return "key moved";
+  // The application's shutdown code runs after the handlers for which the handover waits.
+  if (!isStopping || (worker.isStarted && handle.isBusy(Infinity))) return "away";
+  return isOverdue(worker) ? "overdue" : "released";
 }
 
-/** @param {SocketHandle} handle */
-function isOverdue({ cause, dispatcher, link, worker }) {
-  const isHeard = cause === Cause.HANDED_OVER && link.isLingering && link === worker.link;
-  return isHeard && performance.now() >= dispatcher.stoppedAt + worker.options.drainTimeout;
-}
+/** @param {import("../worker").Worker} worker */
+const isOverdue = ({ link, dispatcher, options }) =>
+  link?.isLingering && dispatcher && performance.now() >= dispatcher.stoppedAt + options.drainTimeout;
 
 /** @param {SocketHandle} handle */
 const isInSecondRun = ({ origin, phase }) => origin === Origin.TAKEN_OVER && phase === Phase.RESUMING;
@@ -166,9 +177,16 @@ function end(handle, cause, { reason, refusal = { message: "The socket has ended
   // The node holds back the whole connection until it has a verdict. After a handover, the next worker gives it.
   if (!handle.hasVerdict && cause !== Cause.HANDED_OVER) handle.send("refuse", refusal);
   handle.cause = cause;
+  handle.isStale = true;
+  const { recoveryWindowMs } = handle.dispatcher;
+  const mayRecover = handle.hasRecovery && reason !== undefined && !reason.endsWith("namespace disconnect");
+  const ms =
+    cause === Cause.HANDED_OVER ? Math.max(recoveryWindowMs, HANDED_OVER_MS) : mayRecover ? recoveryWindowMs : 0;
+  // The late writes of an interrupted second run would not be recognised as such.
+  if (ms > 0 && !isInSecondRun(handle)) handle.reachableUntil = performance.now() + ms;
   enter(handle, Phase.ENDING);
   handle.unregister();
-  if (cause === Cause.HANDED_OVER && handle.socket?.connected) return handOver(handle);
+  if ((mayRecover || cause === Cause.HANDED_OVER) && handle.socket?.connected) return letGo(handle, reason);
   try {
     if (reason !== undefined) handle.socket?._onclose(reason);
   } finally {
@@ -177,17 +195,19 @@ function end(handle, cause, { reason, refusal = { message: "The socket has ended
 }
 
 /**
- * Only a worker that lives on must release its records and timers, so one that stops runs no `disconnect` handler.
+ * Runs the `disconnect` handlers of a socket that lives on, so that the gate recognises their calls. After a handover,
+ * only a worker that keeps running must release its records and timers, so one that stops runs none of them.
  * @param {SocketHandle} handle
  */
-function handOver(handle) {
+function letGo(handle, reason = "handover") {
+  const isHandedOver = handle.cause === Cause.HANDED_OVER;
   const { id, socket, worker } = handle;
   /** @type {(event: string, ...args: unknown[]) => void} */
   socket.emitReserved = (event, ...args) => {
     for (const listener of socket.rawListeners(event)) handle.extendPhase(listener.apply(socket, args));
   };
   try {
-    if (!worker.isStopped) runFor(handle, () => socket._onclose("handover"));
+    if (!isHandedOver || !worker.isStopped) runFor(handle, () => socket._onclose(reason));
   } finally {
     delete socket.emitReserved;
     socket._forget();
@@ -195,8 +215,8 @@ function handOver(handle) {
       if (unfinished.get(id) === ended) unfinished.delete(id);
       enter(handle, Phase.ENDED);
     });
-    if (ended) unfinished.set(id, ended);
-    else enter(handle, Phase.ENDED);
+    if (!ended) enter(handle, Phase.ENDED);
+    else if (isHandedOver) unfinished.set(id, ended);
   }
 }
 

@@ -5,9 +5,9 @@ const { DIRECT_OF_SOCKET } = require("../calls/direct");
 const { CONNECT_EVENT } = require("./dropped-events");
 const { handlesByAuth } = require("./engine");
 const { watchHandshake } = require("../handshakes/handshake");
-const { Cause, Origin, end, gate, runFor } = require("./life-cycle");
+const { Cause, Origin, behindGate, end, gate, runFor } = require("./life-cycle");
 const { RenamableSocket } = require("./own-ids");
-const { roomNames } = require("../calls/rooms");
+const { roomNames, splitNames } = require("../calls/rooms");
 const { replaceSessionProperty, unlessEmpty } = require("../data/session-api");
 const { readChanges } = require("../data/session-values");
 const { delay } = require("../timers");
@@ -99,7 +99,7 @@ class Socket extends RenamableSocket {
     if (!newest || newest === handleOf(this)) super._cleanup();
   }
 
-  /** Removes a socket that lives on in another worker, without its handlers. */
+  /** Removes a socket that may live on, without its handlers. Its later joins and leaves still take effect. */
   _forget() {
     const handle = this.#handle;
     if (this.connected) {
@@ -107,19 +107,25 @@ class Socket extends RenamableSocket {
       this._cleanup();
     }
     // The `_cleanup` of Socket.IO 4.6.0 leaves it there.
-    this.nsp.sockets.delete(handle.id);
+    if (this.nsp.sockets.get(handle.id) === this) this.nsp.sockets.delete(handle.id);
     for (const kind of /** @type {const} */ (["join", "leave"])) {
       this[kind] = (/** @type {unknown} */ rooms) => {
-        // The same client can be back on the next link.
-        if (kind === "leave" && this.adapter.handles.has(handle.id)) return super.leave(rooms);
+        if (gate(handle.worker, kind, handle) === "drop") return;
+        const { successor } = handle;
+        if (successor) return behindGate(() => successor[kind](rooms));
         const names = roomNames([rooms].flat()).filter((name) => name !== handle.id);
-        if (gate(handle.worker, kind, handle) === "send") handle.send(kind, names);
+        for (const part of splitNames(names)) handle.sendByName(kind, part);
+        handle.worker.roomChanges.lastNamespace = handle.namespace;
       };
     }
   }
 
   disconnect(close = false) {
-    if (gate(this.#handle.worker, "disconnect", this.#handle) === "drop") return this;
+    const handle = this.#handle;
+    // Socket.IO also calls this for the sockets that `disconnect(true)` has just ended.
+    const isClosing = this.connected && handle.cause === Cause.DISCONNECTED && handle.reachableUntil === 0;
+    if (!isClosing && gate(handle.worker, "disconnect", handle) === "drop") return this;
+    if (!this.connected && handle.hasEnded) handle.sendByName("disconnect", Boolean(close));
     if (close && this.connected) {
       // One frame for both steps. A client that only saw its connection end would connect again.
       handleOf(this).disconnect(true);

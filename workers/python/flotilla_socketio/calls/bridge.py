@@ -21,7 +21,8 @@ from flotilla_worker.link.payload import DIRECT, Payload, emit_frame, encode_fra
 from flotilla_worker.process.other_applications import OtherApplications
 from flotilla_worker.process.program import program_name
 from flotilla_worker.settings import ConfigurationError, Nodes, mutes_standby
-from flotilla_worker.sockets.life import CONNECTING, GONE, LOST, SERVED, Cause, Phase, fate
+from flotilla_worker.sockets.dropped_effects import drops_effects
+from flotilla_worker.sockets.life import CONNECTING, GONE, LOST, SERVED, Cause, Life, Phase, ending_socket, fate
 from flotilla_worker.sockets.namespaces import Namespaces
 from flotilla_worker.sockets.recovery_checks import RecoveryChecks
 from flotilla_worker.standby.role import Role
@@ -257,7 +258,7 @@ class Bridge:
         socket = self.registry.get(sid, namespace)
         return socket if socket and not socket.outbox.is_closed else None
 
-    def _drops(self, effect: Effect, target: Socket | None = None) -> bool:
+    def _drops(self, effect: Effect, target: Life | None = None) -> bool:
         """Also notes that the calling handler may have changed its session before this effect."""
         caller = current.get()
         if caller and caller.phase in SERVED and self._dispatcher:
@@ -362,7 +363,7 @@ class Bridge:
         return None
 
     def _send_frame(self, socket: Socket, frame: Payload) -> None:
-        if fate("ask", caller := current.get(), socket) == "send":
+        if fate("ask", caller := current.get(), socket) != "hold":
             socket.outbox.write(frame)
         elif not self._hold(socket, Held(frame)):
             self._hold(caller, Held.for_others(frame, frozenset([socket.sid]), False))
@@ -451,7 +452,7 @@ class Bridge:
         name = room_name(room)
         # A socket is in the room of its id already. It must not become its own guest.
         effect: Effect = "join" if kind == "join" else "leave"
-        if self._drops(effect) or (kind == "join" and name == sid):
+        if self._drops(effect, ended_with_link(sid, namespace)) or (kind == "join" and name == sid):
             return
         with self.registry.lock:
             socket = self._local(sid, namespace) if session is None else None
@@ -550,7 +551,7 @@ class Bridge:
     async def disconnect(self, sid: object, namespace: str, session: Filter | None) -> None:
         with self.registry.lock:
             socket, dispatcher = self._local(sid, namespace) if session is None else None, self._dispatcher
-            if self._drops("disconnect", socket):
+            if self._drops("disconnect", socket or ended_with_link(sid, namespace)):
                 return
             # Shutdown code often disconnects the clients that it remembers.
             if dispatcher and dispatcher.spares(sid, socket, current.get()):
@@ -564,7 +565,7 @@ class Bridge:
                 return dispatcher.refuse(socket, {"message": "Connection rejected by server"})
             socket.release_held()
             socket.send(("disconnect", False))
-            dispatcher.end_socket(socket, Cause.DISCONNECTED)
+            dispatcher.end_socket(socket, Cause.DISCONNECTED, is_final=True)
         await dispatcher.run_disconnect(socket, "server disconnect")
 
     def socket(self, sid: object, namespace: str | None) -> Socket:
@@ -577,11 +578,11 @@ class Bridge:
         return socket
 
     def _unlinked_caller(self, sid: object, namespace: str) -> Socket | None:
-        """A handler that outlasts its link keeps the session of its socket."""
+        """A handler that outlasts its link, or the connection of a recoverable socket, keeps the session."""
         caller = current.get()
         if (
             caller
-            and (caller.outbox.is_closed or caller.cause in LOST)
+            and (caller.outbox.is_closed or caller.cause in LOST or caller.ref.is_stale)
             and (caller.running_handlers or caller.phase in CONNECTING)
         ):
             return caller if (caller.sid, caller.namespace) == (sid, namespace) else None
@@ -590,7 +591,8 @@ class Bridge:
     def save_session(self, sid: object, session: Session, namespace: str | None) -> None:
         with self.registry.lock:
             socket = self.socket(sid, namespace)
-            if fate("session", target=socket) == "send":
+            # A muted handler may change its own copy, but not the socket that has come back with the next link.
+            if socket.cause in LOST or not drops_effects():
                 socket.replace_session(session)
 
     def epoch(self, sid: object, namespace: str) -> int | None:
@@ -603,6 +605,12 @@ class Bridge:
     def transport(self, sid: object, namespace: str | None) -> str:
         socket = self.socket(sid, namespace)
         return self.transports.get(socket.connection_number) or str(socket.connection["transport"])
+
+
+def ended_with_link(sid: object, namespace: str) -> Life | None:
+    """Returns the socket with this sid if its link has ended, and the caller is its `disconnect` handler."""
+    socket = ending_socket.get()
+    return socket if socket and socket.ref.link.is_closed and socket.ref.name[:2] == (namespace, sid) else None
 
 
 def events_of(server: Any) -> list[tuple[str, object]]:

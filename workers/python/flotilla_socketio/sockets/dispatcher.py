@@ -180,8 +180,9 @@ class Dispatcher:
             case ["disconnected", _, reason, *_]:
                 self._forget(socket)
                 is_closed = socket.connection_number in self._closed
+                is_final = reason.endswith("namespace disconnect")
                 reason = "server disconnect" if is_closed else REASONS.get(reason, "transport error")
-                self._end_in_order(socket, Cause.DISCONNECTED, reason)
+                self._end_in_order(socket, Cause.DISCONNECTED, reason, is_final=is_final)
             case ["room", _, room, is_member, *_]:
                 if not self._registry.mirror(socket, room, is_member):
                     log.warning("python-socketio does not let socket %s enter the room of socket %s", socket.sid, room)
@@ -420,7 +421,7 @@ class Dispatcher:
             if ack and running.gets_ack and result is not self._server.not_handled:
                 answer = self._bridge.encode(arguments(result))
                 self.outbox.write(ack_frame(socket.number, answer, ack))
-            if self._bridge.session_keys and self.outbox.immediate_jobs:
+            if self._bridge.session_keys and (self.outbox.immediate_jobs or socket.ref.is_stale):
                 self._share_as_effect(socket)
         except BaseException as error:
             self.events.fail(number, HANDLER_FAILED, error)
@@ -433,10 +434,10 @@ class Dispatcher:
         self.touch(socket)
 
     def _share_as_effect(self, socket: Socket) -> None:
-        """A write of `save_data` is no immediate effect, and would be sent again although its event runs again."""
+        """`save_data` skips a stale socket. Its writes are not immediate effects, so a rerun would repeat them."""
         # `save_data` tries again, and logs the error.
         with self._registry.lock, contextlib.suppress(*JSON_ERRORS, RuntimeError):
-            if socket.phase in SERVED:
+            if socket.phase in SERVED or socket.ref.is_stale:
                 socket.share_session()
 
     def _save_with_rooms(self, socket: Socket) -> None:
@@ -454,10 +455,10 @@ class Dispatcher:
         except Exception:
             log.exception("the callback of an emit failed")
 
-    def end_socket(self, socket: Socket, cause: Cause, is_stopping: bool = False) -> bool:
+    def end_socket(self, socket: Socket, cause: Cause, is_stopping: bool = False, is_final: bool = False) -> bool:
         """Every ending begins here. Returns whether the caller must go on with `run_disconnect`."""
         with self._registry.lock:
-            if not socket.end(cause, is_stopping):
+            if not socket.end(cause, is_stopping, is_final):
                 return False
             is_connecting = socket.phase in CONNECTING
             if is_connecting and cause in LOST and self._registry.get(socket.sid, socket.namespace) is not socket:
@@ -469,8 +470,10 @@ class Dispatcher:
             self._registry.remove(socket)
             return False
 
-    def _end_in_order(self, socket: Socket, cause: Cause, reason: str, is_stopping: bool = False) -> None:
-        if self.end_socket(socket, cause, is_stopping):
+    def _end_in_order(
+        self, socket: Socket, cause: Cause, reason: str, is_stopping: bool = False, is_final: bool = False
+    ) -> None:
+        if self.end_socket(socket, cause, is_stopping, is_final):
             self._submit(socket, self.run_disconnect, socket, reason)
 
     async def run_disconnect(self, socket: Socket, reason: str) -> None:

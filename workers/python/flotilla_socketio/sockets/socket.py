@@ -59,7 +59,6 @@ class Socket(Life):
     ) -> None:
         """The cluster gets the `shared_keys` of the session. `siblings` has the sockets of the connection."""
         self.outbox = outbox
-        self.ref = connect.ref(outbox, reconnects)
         self.number: int = connect.number
         self.connection_number: int = connect.connection_number
         self.sid: str = connect.sid
@@ -89,7 +88,7 @@ class Socket(Life):
         self.flask_digests: Digests = {}
         self.can_recover = can_recover(connect)
         self.is_checked = bool(connect.check)
-        super().__init__(origin_of(connect), is_placed)
+        super().__init__(connect.ref(outbox, reconnects), origin_of(connect), is_placed)
         # The emits of the `connect` handler, until the socket can receive them.
         self.held: list[Held] = []
         # One item for each running handler of an event. Threads can share a list, but not a counter.

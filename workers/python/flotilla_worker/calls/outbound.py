@@ -4,6 +4,7 @@ It does no I/O. See "Calls that outlive a link" in PROTOCOL.md. `outbound.js` pa
 """
 
 import logging
+import math
 import os
 import threading
 from collections import deque
@@ -50,7 +51,11 @@ class Outbound:
         self.role = Role.UNKNOWN
         # Whether the last `welcome` had the placement "single".
         self.is_single = False
+        # Whether the node takes the name of a socket in a new call. Nodes of 0.2.0 take it only in a resent call.
+        self.takes_names = False
         self.is_stopped = False
+        # The end of the drain timeout by `time.monotonic`, once the worker stops.
+        self.overdue_at = math.inf
         # The calls and frames that were dropped since the last report to a node.
         self.dropped = 0
         # Also guards the outbox. A signal handler can emit while its thread holds the lock.
@@ -94,13 +99,14 @@ class Outbound:
         """Sends or holds a call. Returns false if it was dropped. `is_immediate` is for effects that no job writes."""
         with self.lock:
             link, socket = self._link, frame.socket
-            if socket and socket.link.is_closed:
+            is_stale = socket is not None and socket.is_stale
+            if socket and not is_stale and socket.link.is_closed:
                 return self._add_for_resend(frame)
-            decision = "send" if socket else self.decide("emit")
+            decision = "send" if socket and not is_stale else self.decide("emit")
             if decision != "send" or not link:
                 return decision == "hold" and self.hold(frame)
-            # The next worker would repeat an immediate effect. Its `done` cannot leave while the lock is held.
-            is_immediate = frame.kind == EFFECT and (is_immediate or link.is_immediate())
+            # The next worker would repeat an immediate effect, whose `done` cannot leave while the lock is held.
+            is_immediate = frame.kind == EFFECT and not is_stale and (is_immediate or link.is_immediate())
             is_first = self._write(link, frame, TRANSIENT if is_immediate else frame.kind)
         if is_first:
             link.wake()
@@ -114,6 +120,12 @@ class Outbound:
         return has_room
 
     def _write(self, link: "Outbox", frame: Payload, kind: int) -> bool:
+        if (socket := frame.socket) and socket.is_stale:
+            # Only a resent `data` may have a name.
+            if self.takes_names and not frame.text.startswith('["data'):
+                frame = with_socket_name(frame)
+            elif socket.link is not link:
+                return False
         size = link.check(frame)
         if kind == TRANSIENT or (self._is_fenced and not self._has_room(frame, FENCED)):
             return link.append(frame, size, 0)
@@ -167,6 +179,8 @@ class Outbound:
     def begin_link(self, welcome: Mapping[str, Any], link: "Outbox") -> None:
         with self.lock:
             self._link, self._has_link_failed, self._used_reserve = link, False, None
+            self.takes_names, self.overdue_at = bool(welcome.get("socket_names")), math.inf
+            link.recovery_seconds = welcome.get("recovery_window_ms", 0) / 1000
             self.acknowledge(welcome["settled"])
             first = self._last_sequence - len(self._unacknowledged) + 1
             for sequence, (frame, _) in enumerate(self._unacknowledged, first):
@@ -199,7 +213,7 @@ class Outbound:
             self.role = next_role(self.role, event)
             if self.held and self._link and self.is_linked and (decision := self.decide("emit")) != "hold":
                 for frame in self._take_held():
-                    if decision == "send" and self._link.fits(frame):
+                    if decision == "send" and self._link.fits(with_socket_name(frame)):
                         self._write(self._link, frame, frame.kind)
 
     def unacknowledged_removals(self) -> set[str]:
@@ -216,15 +230,15 @@ class Outbound:
     def note_stop(self) -> None:
         self.is_stopped = True
         for loss in self.losses():
-            self._warn_once(loss)
+            self.warn_once(loss)
         if self._link and self._link.has_lost_calls and not self.held:
             self.report_loss()
 
     def report_loss(self) -> None:
         if self.is_stopped:
-            self._warn_once(LOST)
+            self.warn_once(LOST)
 
-    def _warn_once(self, message: str) -> None:
+    def warn_once(self, message: str) -> None:
         if message not in self._reported:
             self._reported.add(message)
             self._log.warning(message)

@@ -6,10 +6,10 @@ from ..standby.role import Role
 
 # "ask" is an ack, or an emit that wants one.
 Effect = Literal["emit", "ask", "join", "leave", "session", "disconnect", "server event"]
-Caller = Literal["other", "stale disconnect", "second run"]
-# "cluster" stands for rooms and other workers. The other values are states of one socket: a stopping worker has
-# handed a "released" socket over, and that socket becomes "overdue" at the end of the drain timeout.
-Target = Literal["cluster", "connected", "released", "overdue", "key moved", "ended"]
+Caller = Literal["other", "own disconnect", "stale disconnect", "second run"]
+# "cluster" stands for rooms and other workers. A socket is "away" if it has ended in this worker, but may recover or
+# be connected elsewhere. Once the worker stops, such a socket is "released", and after the drain timeout "overdue".
+Target = Literal["cluster", "connected", "away", "released", "overdue", "key moved", "ended"]
 Decision = Literal["send", "hold", "drop"]
 
 
@@ -26,8 +26,11 @@ def decide(
         return "send"
     if target == "ended":
         return "drop"
-    # With placement, another worker has the socket's key, so this worker's memory may be stale.
-    if target == "key moved":
+    # A `disconnect` handler cleans up its own socket, which must not change the socket that the client recovers.
+    if caller == "own disconnect" and effect not in ("emit", "ask"):
+        return "drop"
+    # With placement, another worker may have the socket's key, so this worker's memory may be stale. A removal is safe.
+    if target == "key moved" and effect not in ("leave", "disconnect"):
         return "drop"
     # Shutdown code disconnects the sockets that it remembers, which must not undo their handover.
     if target in ("released", "overdue") and effect == "disconnect":

@@ -50,4 +50,4 @@ class Connect(NamedTuple):
         """`reconnects` says whether a handover closes the connections."""
         name = (self.namespace, self.sid, self.claim)
         is_connected = self.stage > 0 and not self.check
-        return SocketRef(link, self.number, name, is_connected, keeps_data=reconnects and self.has_recovery)
+        return SocketRef(link, self.number, name, is_connected, reconnects and self.has_recovery, self.has_recovery)

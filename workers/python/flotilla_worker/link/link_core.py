@@ -365,6 +365,7 @@ class LinkCore:
         messages.append([to_json([0, ["moved", node.welcome["arrival"]]])])
         self._move = Move.SWITCHING
         self._welcome = node.welcome
+        self._outbound.takes_names = bool(node.welcome.get("socket_names"))
         self._outbox.max_bytes = node.welcome["max_message_bytes"]
         self._nodes.packet_limits.note_welcome(node.welcome)
         self.liveness.note_welcome(node.welcome)
@@ -391,6 +392,8 @@ class LinkCore:
         remaining = drain_seconds() - (clock() - began)
         yield from self._ask("drain", "drained")
         deadline = clock() + remaining
+        if self._host.is_stopping:
+            self._outbound.overdue_at = clock() + drain_seconds()
         receiver.note_drained()
         yield Wait(lambda: not receiver.awaits_rooms(), remaining)
         seconds = max(deadline - clock(), min(RELEASE_WAIT, drain_seconds()))

@@ -30,6 +30,7 @@ class Outbox:
         self.wake = wake
         self.packet_limits = PacketLimits()
         self.is_closed = False
+        self.recovery_seconds = 0.0
         # Whether `close` has dropped a call of the application.
         self.has_lost_calls = False
         # The jobs whose frames will leave with the `done` of their event. Without that, the next worker runs them.
@@ -60,9 +61,9 @@ class Outbox:
         self.write(encode_frame(kind, *elements))
 
     def write(self, frame: Payload, is_immediate: bool = False) -> None:
-        """Drops the frame if the link has ended. For `is_immediate`, see `Outbound.send`."""
+        """If the link has ended, drops all but the calls of stale sockets. For `is_immediate`, see `Outbound.send`."""
         is_call = frame.kind == REMOVAL or (frame.kind and (not frame.socket or frame.socket.is_connected))
-        if is_call and not self.is_closed:
+        if is_call and (not self.is_closed or (frame.socket and frame.socket.is_stale)):
             self.outbound.send(frame, is_immediate)
             return
         size = self.check(frame)

@@ -59,6 +59,9 @@ class SocketRef:
     is_connected: bool
     # Whether the frames `data` and `data_unsaved` are calls.
     keeps_data: bool
+    has_recovery: bool = False
+    # Whether the socket has ended in this worker, but may recover or be connected elsewhere. Its calls then use `name`.
+    is_stale: bool = False
 
     def frame(self, kind: str, *elements: object) -> Payload:
         return Payload(to_json((kind, self.number, *elements)), (), SOCKET_CALLS.get(kind, TRANSIENT), self)

@@ -226,7 +226,7 @@ class Dispatcher:
 
     def _end_socket(self, socket: Socket, cause: Cause, reason: str = HANDOVER, is_stopping: bool = False) -> None:
         life = socket._life
-        if life.end(cause, is_stopping):
+        if life.end(cause, is_stopping, is_final=reason.endswith("namespace disconnect")):
             self._sockets.pop(socket.number, None)
             self.parts.drains.note_end_of_socket(socket.number)
             if socket.connected and life.runs_disconnect:
@@ -265,7 +265,7 @@ class Dispatcher:
         pass
 
     def note_drained(self) -> None:
-        self.parts.late_emits.note_drain()
+        pass
 
     def awaits_rooms(self) -> bool:
         return False

@@ -4,15 +4,23 @@ An emit of a `disconnect` handler during a handover is dropped, because the clie
 exceptions: an emit with a callback is sent, and so are the effects of `flotilla_worker` with placement.
 """
 
+import math
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from enum import Enum, auto
 
 from ..calls.rules import Caller, Decision, Effect, Target, decide
+from ..link.payload import SocketRef
 from .dropped_effects import dropping_effects, drops_effects
 
 # The reason for `disconnect` if the socket lives on in another worker.
 HANDOVER = "handover"
+# For so many seconds, calls reach a socket that a running worker has handed over, if the recovery window is shorter.
+HANDED_OVER_SECONDS = 120
+# The socket whose `disconnect` handler, or one of that handler's tasks, is the caller.
+ending_socket: ContextVar["Life | None"] = ContextVar("flotilla_ending_socket", default=None)
 
 
 class Phase(Enum):
@@ -42,13 +50,15 @@ LOST = (Cause.HANDED_OVER, Cause.LINK_LOST)
 
 
 class Life:
-    def __init__(self, origin: Origin, is_placed: bool) -> None:
+    def __init__(self, ref: SocketRef, origin: Origin, is_placed: bool) -> None:
+        self.ref = ref
         self.origin = origin
         # With placement, `disconnect` runs at every handover, because the application's copy of a document is stale.
         self.is_placed = is_placed
         self._phase = Phase.ADMITTING if origin is Origin.NEW else Phase.RESUMING
         self.cause: Cause | None = None
         self.runs_disconnect = False
+        self._reachable_until = 0.0
 
     @property
     def phase(self) -> Phase:
@@ -87,14 +97,25 @@ class Life:
         """No further handler starts for this socket."""
         self._phase = Phase.ENDED
 
-    def end(self, cause: Cause, is_stopping: bool = False) -> bool:
+    def end(self, cause: Cause, is_stopping: bool = False, is_final: bool = False) -> bool:
         """Decides whether `disconnect` runs. The phase stays until the earlier handlers have had their turn.
 
         Returns false if the socket has a cause already. Only a refusal replaces that.
+        `is_final` says that the client or the application has disconnected the socket, so that it cannot recover.
         """
         if self.cause and cause is not Cause.REFUSED:
             return False
         self.cause = cause
+        link = self.ref.link
+        if cause is Cause.HANDED_OVER:
+            # With placement, a planned handover ends the socket while its number is still valid.
+            seconds = 0 if self.is_placed and not link.is_closed else max(link.recovery_seconds, HANDED_OVER_SECONDS)
+        else:
+            seconds = (
+                link.recovery_seconds if self.ref.has_recovery and cause is not Cause.REFUSED and not is_final else 0
+            )
+        self.ref.is_stale = seconds > 0 and self._phase is Phase.OPEN and link.outbound.takes_names
+        self._reachable_until = time.monotonic() + seconds
         is_given_up = cause in LOST if self._phase in CONNECTING else cause is Cause.HANDED_OVER and not self.is_placed
         self.runs_disconnect = cause is not Cause.REFUSED and not (is_given_up and is_stopping)
         return True
@@ -102,10 +123,12 @@ class Life:
     @contextmanager
     def ending(self) -> Iterator[None]:
         """Surrounds `disconnect`. If the client lives on, `fate` drops the effects of the handler and its tasks."""
+        token = ending_socket.set(self)
         try:
             with dropping_effects(self.cause is Cause.HANDED_OVER and not self.is_placed):
                 yield
         finally:
+            ending_socket.reset(token)
             self.finish()
 
     @property
@@ -115,13 +138,29 @@ class Life:
 
     @property
     def shares_session(self) -> bool:
-        """The cluster's session can be newer than the copy of a second run, or of a socket that has left."""
+        """The cluster's session can be newer than the copy of a second run, or of a socket that has ended for good."""
+        if self.ref.is_stale:
+            return fate("session", target=self) != "drop"
         is_second_run = self.origin is Origin.TAKEN_OVER and self._phase is Phase.RESUMING
-        has_left = self._phase is Phase.ENDED or self.cause in (Cause.REFUSED, *LOST)
-        return (
-            decide("session", "second run" if is_second_run else "other", "ended" if has_left else "connected")
-            == "send"
-        )
+        return not (is_second_run or self._phase is Phase.ENDED or self.cause in (Cause.REFUSED, *LOST))
+
+    def state(self, effect: Effect) -> Target:
+        link = self.ref.link
+        now, overdue_at = time.monotonic(), link.outbound.overdue_at
+        is_released = self._phase is Phase.ENDED and overdue_at < math.inf
+        if is_released and self.cause is Cause.HANDED_OVER and not self.is_placed and not link.is_closed:
+            return "overdue" if now >= overdue_at else "released"
+        if not self.ref.is_stale:
+            # A leave could overtake the socket's end, and its user would leave the members without a grace period.
+            if effect == "leave" and self._phase in GONE:
+                return "ended"
+            return "released" if self._phase is Phase.ENDED and self.cause is Cause.HANDED_OVER else "connected"
+        if now >= self._reachable_until or (is_released and now >= overdue_at):
+            return "ended"
+        if is_released:
+            return "released"
+        # With the placement "single", the role says whether the key has moved.
+        return "key moved" if self.is_placed and link.is_closed and not link.outbound.is_single else "away"
 
 
 def fate(effect: Effect, caller: Life | None = None, target: Life | None = None) -> Decision:
@@ -131,7 +170,8 @@ def fate(effect: Effect, caller: Life | None = None, target: Life | None = None)
     # Nearly all effects end here.
     if is_caller_open and not is_muted and (not target or target is caller):
         return "send"
-    if decide(effect, caller_of(effect, caller, target, is_muted), state_of(effect, target)) == "drop":
+    state = target.state(effect) if target else "connected"
+    if decide(effect, caller_of(effect, caller, target, is_muted), state) == "drop":
         return "drop"
     is_early = (caller and caller.holds) or (target and target.holds)
     return "hold" if is_early and effect in ("emit", "ask") else "send"
@@ -140,19 +180,12 @@ def fate(effect: Effect, caller: Life | None = None, target: Life | None = None)
 def caller_of(effect: Effect, caller: Life | None, target: Life | None, is_muted: bool) -> Caller:
     """`is_muted` is true in `disconnect` of a socket whose client lives on, and in that handler's tasks."""
     if is_muted:
-        # That handler may change its own copy of the session, but not the socket that has come back with the next link.
-        return "other" if target and effect == "session" and target.cause in LOST else "stale disconnect"
+        return "stale disconnect"
     if caller and caller.phase in CONNECTING:
         # The first worker has greeted the client. The second run of `connect` may only turn it away.
         is_repeated = caller.origin is Origin.TAKEN_OVER and not (effect == "disconnect" and target is caller)
         return "second run" if is_repeated else "other"
     # With placement, `disconnect` runs at a handover, although the client is still connected.
-    is_stale = caller and caller.is_placed and caller.cause is Cause.HANDED_OVER and caller.phase is not Phase.ENDED
-    return "stale disconnect" if is_stale else "other"
-
-
-def state_of(effect: Effect, target: Life | None) -> Target:
-    # A leave could overtake the socket's end, and its user would leave the members without a grace period.
-    if target and effect == "leave" and target.phase in GONE:
-        return "ended"
-    return "released" if target and target.phase is Phase.ENDED and target.cause is Cause.HANDED_OVER else "connected"
+    if caller and caller.is_placed and caller.cause is Cause.HANDED_OVER and caller.phase is not Phase.ENDED:
+        return "stale disconnect"
+    return "own disconnect" if target and target is ending_socket.get() else "other"

@@ -6,6 +6,7 @@ from types import MappingProxyType
 from typing import Any
 
 from ..calls.confirmations import Confirmation, Confirmations
+from ..calls.guests import guests_of
 from ..calls.questions import Questions
 from ..calls.refusals import ClusterError
 from ..calls.rules import Effect
@@ -13,16 +14,20 @@ from ..data.session import SessionCopy
 from ..data.unsavable_keys import savable_text
 from ..link.connect_frame import Connect
 from ..link.outbox import Outbox
-from ..link.payload import DIRECT, JSON_ERRORS, encode_args, room_names, to_json
+from ..link.payload import DIRECT, JSON_ERRORS, emit_frame, encode_args, room_names, to_json
 from ..settings import log
 from .auth import visible_auth
 from .drains import Drains
-from .late_emits import LateEmits
 from .life import GONE, Cause, Life, Origin, Phase, fate
 from .recovery_checks import RecoveryChecks
 
 # Seconds that `drain` waits for a socket that has ended.
 ENDED_PAUSE = 0.001
+LATE_EMIT = (
+    "this stopped worker still emits on a socket that it has handed over, and FLOTILLA_WORKER_DRAIN_TIMEOUT has "
+    "passed. Such emits are dropped. A stop runs no disconnect handler, so cancel the socket's tasks when the worker "
+    "has stopped. For an emit that must arrive, use worker.emit(..., to=socket.id)"
+)
 
 
 class LinkParts:
@@ -43,7 +48,6 @@ class LinkParts:
         self.is_placed = is_placed
         self.drains = Drains(outbox)
         self.checks = RecoveryChecks(outbox)
-        self.late_emits = LateEmits(outbox)
 
 
 class Socket:
@@ -66,7 +70,7 @@ class Socket:
         self._outbox = link.outbox
         self._link = link
         self._saved_data = to_json(self.data)
-        self._life = Life(Origin(connect.stage), link.is_placed)
+        self._life = Life(self._ref, Origin(connect.stage), link.is_placed)
 
     @property
     def connected(self) -> bool:
@@ -78,11 +82,16 @@ class Socket:
 
     def emit(self, event: str, *args: object, direct: bool = False) -> None:
         """With `direct`, the packet skips the log. It arrives sooner, but recovery does not replay it."""
-        if fate("emit") == "drop" or (self._life.cause and self._link.late_emits.drops(self._life)):
+        if fate("emit", target=self._life if self._life.cause else None) == "drop":
+            if self._life.state("emit") == "overdue":
+                self._outbox.outbound.warn_once(LATE_EMIT)
             return
         flags = DIRECT if direct else 0
         payload = self._outbox.packet_limits.check(encode_args((event, *args)), 1 + len(args), self.namespace)
-        if not (self._link.checks.open and self._link.checks.take_emit(self.number, payload, flags, 0)):
+        if direct and self._ref.is_stale:
+            # A name needs a sequence number, which a direct emit does not get.
+            self._outbox.outbound.send(emit_frame(self.namespace, [self.id], [guests_of(self.id)], payload, flags))
+        elif not (self._link.checks.open and self._link.checks.take_emit(self.number, payload, flags, 0)):
             self._outbox.write(self._ref.send_frame(payload, flags, 0))
         self._link.note_emit()
 
@@ -132,7 +141,7 @@ class Socket:
     def _change_rooms(self, kind: Effect, names: list[str]) -> Confirmation:
         if fate(kind, target=self._life) != "send":
             return Confirmation.immediate()
-        if self._outbox.is_closed:
+        if self._outbox.is_closed and not self._ref.is_stale:
             failure = ClusterError("the link of this socket has ended", "Unreachable") if kind == "join" else None
             return Confirmation.immediate(failure)
         return self._link.confirmations.send(self._ref.frame(kind, names), self._outbox.write)
@@ -159,7 +168,7 @@ class Socket:
     def _write_session(self, values: dict[str, Any], remove: list[str]) -> None:
         if not all(isinstance(key, str) for key in (*values, *remove)):
             raise TypeError("The keys of a session are strings")
-        if fate("session") == "send":
+        if fate("session", target=self._life) == "send":
             self._outbox.write(self._ref.frame("set_session", values, remove))
             self.session_copy.write(values, remove)
 
