@@ -28,4 +28,7 @@ pub(crate) struct DevMember {
     /// Whether the command is `try`.
     #[serde(default)]
     pub(crate) is_trial: bool,
+    /// Whether `try` has started the node for one test process.
+    #[serde(default)]
+    pub(crate) is_for_tests: bool,
 }

@@ -92,7 +92,9 @@ impl SettingsReport {
         let has_tokens = !flags.no_tokens && !own.config.base.session.is_on();
         let trial = flags.member.as_ref().filter(|member| member.is_trial).map(|member| {
             let path = member.nodes_dir.clone();
-            TrialOptions::read(&path).map_err(|source| ConfigError::Unreadable { path, source })
+            TrialOptions::read(&path)
+                .map(|options| TrialOptions { is_for_tests: member.is_for_tests, ..options })
+                .map_err(|source| ConfigError::Unreadable { path, source })
         });
         let trial = trial.transpose()?;
         let options_file = trial.as_ref().map(|options| options.path.clone());

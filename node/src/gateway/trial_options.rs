@@ -11,6 +11,8 @@ pub(crate) struct TrialOptions {
     pub(crate) path: PathBuf,
     /// The text of the file when it was read.
     pub(crate) applied: String,
+    /// Whether the node belongs to one test process. Its presence then ends with its last worker.
+    pub(crate) is_for_tests: bool,
 }
 
 impl TrialOptions {
@@ -22,7 +24,7 @@ impl TrialOptions {
 
     pub(crate) fn read(nodes_dir: &Path) -> io::Result<Self> {
         let path = nodes_dir.join(Self::FILE);
-        Ok(Self { applied: fs::read_to_string(&path)?, path })
+        Ok(Self { applied: fs::read_to_string(&path)?, path, is_for_tests: false })
     }
 
     /// Replaces the file in one step, because the command polls it.

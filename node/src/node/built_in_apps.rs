@@ -87,6 +87,7 @@ pub(super) fn start_presence(
         rooms: io.cluster().presence_rooms().cloned().unwrap_or_default(),
         keys: config.presence.keys.as_slice().into(),
         grace: config.presence.grace,
+        grace_needs_worker: config.trial().is_some_and(|trial| trial.is_for_tests),
         notify: config.presence.notify,
         timeout: config.webhook.timeout,
         webhook,

@@ -136,6 +136,7 @@ pub(super) fn plan_members(
             client_port,
             proxy_secret: proxy_secret.clone(),
             is_trial: false,
+            is_for_tests: false,
         })
     };
     seeds.iter().zip(1..).map(member).collect()

@@ -24,6 +24,9 @@ pub(in crate::program) const RESTART_DELAY: Duration = Duration::from_secs(5);
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
+/// A test waits for the first start of its node.
+const STARTUP_PROBE_INTERVAL: Duration = Duration::from_millis(25);
+
 /// A node that does not answer in this time gets no new connections.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -182,7 +185,7 @@ impl NodeProcess {
                     ));
                 }
             }
-            sleep(PROBE_INTERVAL).await;
+            sleep(if self.was_ready.get() { PROBE_INTERVAL } else { STARTUP_PROBE_INTERVAL }).await;
         }
     }
 

@@ -13,9 +13,8 @@ use crate::util::system;
 /// Each run has a new cluster, because the number of nodes and their ports may differ.
 pub(in crate::program) struct NodesFolder {
     pub(in crate::program) path: PathBuf,
-    /// The `addresses.json` of the project, by which other commands find the nodes.
-    addresses: PathBuf,
-    _lock: File,
+    /// The `addresses.json` of the project, by which other commands find the nodes, and its lock.
+    addresses: Option<(PathBuf, File)>,
 }
 
 impl NodesFolder {
@@ -35,11 +34,18 @@ impl NodesFolder {
                 );
             }
         }
+        let mut folder = Self::temporary()?;
+        folder.addresses = Some((data_dir.join("addresses.json"), lock));
+        Ok(folder)
+    }
+
+    /// For nodes that other commands need not find. Any number of these can exist.
+    pub(in crate::program) fn temporary() -> Result<Self, Failure> {
         let name = format!("flotilla-nodes-{}", &random_digits()[..16]);
         let path = std::path::absolute(std::env::temp_dir().join(name))?;
         system::create_directory(&path, 0o700)
             .map_err(|source| StartError::Write { path: path.clone(), source })?;
-        Ok(Self { path, addresses: data_dir.join("addresses.json"), _lock: lock })
+        Ok(Self { path, addresses: None })
     }
 
     pub(in crate::program) fn remove_data_of(&self, node: &str) -> Result<(), Failure> {
@@ -55,6 +61,8 @@ impl Drop for NodesFolder {
     fn drop(&mut self) {
         // Both are of no further use, and do no harm if they stay.
         let _ = fs::remove_dir_all(&self.path);
-        let _ = fs::remove_file(&self.addresses);
+        if let Some((addresses, _lock)) = &self.addresses {
+            let _ = fs::remove_file(addresses);
+        }
     }
 }

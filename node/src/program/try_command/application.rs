@@ -7,8 +7,6 @@ use std::time::Duration;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::cluster::Cluster;
-use super::launch::Launch;
 use super::process_tree::{POLL_INTERVAL, ProcessTree, STOP_TIMEOUT};
 use super::report::warn;
 use crate::program::terminal::Failure;
@@ -16,6 +14,10 @@ use crate::util::system::{self, Stop, StopSignals};
 
 /// Further signals within this time count as the first one, because `npx` repeats a Ctrl-C.
 const SAME_SIGNAL: Duration = Duration::from_secs(2);
+
+/// How long the application may take to stop after Ctrl-C. A user who does not want to wait can
+/// press it again.
+const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long the witness may take to exit after a signal to the process group.
 const WITNESS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -30,7 +32,8 @@ pub(super) struct Application {
 }
 
 impl Application {
-    pub(super) fn start(launch: &Launch, cluster: &Cluster) -> Result<Self, Failure> {
+    /// `text` is the command as the user has typed it.
+    pub(super) fn start(command: std::process::Command, text: &str) -> Result<Self, Failure> {
         let mut witness = Command::new("/bin/sh");
         witness.args(["-c", "read -r _"]).stdin(Stdio::piped());
         witness.stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
@@ -40,10 +43,8 @@ impl Application {
             let pipe = child.stdin.take();
             (child, pipe)
         });
-        let mut command = launch.command(cluster.folder())?;
-        command.envs(cluster.variables()).env("FLOTILLA_TRY_FOLDER", cluster.folder());
         let (tree, root, guard) = ProcessTree::spawn(command)
-            .map_err(|error| format!("cannot start `{}`: {error}", launch.text))?;
+            .map_err(|error| format!("cannot start `{text}`: {error}"))?;
         Ok(Self { root, tree, witness, _guard: guard })
     }
 
@@ -57,7 +58,7 @@ impl Application {
         let _ = self.root.wait().await;
     }
 
-    /// Waits until all processes have exited, and kills them after `STOP_TIMEOUT` or at a second
+    /// Waits until all processes have exited, and kills them after a timeout or at a second
     /// signal. `signal` is the first one, or `None` if the command has exited by itself.
     pub(super) async fn stop(
         &mut self,
@@ -65,6 +66,7 @@ impl Application {
         signals: &mut StopSignals,
     ) -> io::Result<ExitStatus> {
         let start = Instant::now();
+        let limit = if signal == Some(Stop::Interrupt) { INTERRUPT_TIMEOUT } else { STOP_TIMEOUT };
         self.tree.update();
         let have_all_a_signal = self.pass_on(signal).await;
         let mut has_terminated = false;
@@ -74,7 +76,8 @@ impl Application {
             let is_empty = self.tree.update().is_empty();
             match status {
                 Some(status) if is_empty => return Ok(status),
-                Some(_) if !has_terminated && (is_slow || !have_all_a_signal) => {
+                // A process that is already shutting down would take this for a second Ctrl-C.
+                Some(_) if !has_terminated && !have_all_a_signal => {
                     has_terminated = true;
                     self.tree.send(Stop::Terminate);
                 }
@@ -84,8 +87,8 @@ impl Application {
                 is_slow = true;
                 warn("waiting for the application to stop. Ctrl-C kills it");
             }
-            if start.elapsed() >= STOP_TIMEOUT {
-                let seconds = STOP_TIMEOUT.as_secs();
+            if start.elapsed() >= limit {
+                let seconds = limit.as_secs();
                 warn(&format!("killing the application, which has not stopped in {seconds} s"));
                 return self.kill().await;
             }

@@ -1,4 +1,5 @@
-//! Runs the three nodes of `try`, and the ports in front of them.
+//! Runs the three nodes of `try`, and the ports in front of them. The nodes of tests share the
+//! functions for settings and restarts.
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -16,7 +17,7 @@ use tokio::time::sleep;
 
 use super::process_tree::POLL_INTERVAL;
 use super::report;
-use crate::config::{App, FullConfig, SETTINGS_OF_INIT, SettingsReport, TrialOptions};
+use crate::config::{App, DevMember, FullConfig, SETTINGS_OF_INIT, SettingsReport, TrialOptions};
 use crate::node::{Addresses, Port, StartError};
 use crate::program::dev_cluster::{NodeProcess, NodesFolder, Spread, forward, plan_members};
 use crate::program::terminal::{Failure, print_warnings};
@@ -65,17 +66,8 @@ pub(super) struct WorkerNote {
 impl Cluster {
     /// Reads the settings, and binds the ports. Starts no node yet.
     pub(super) fn prepare(read_settings: &ReadSettings<'_>) -> Result<Self, Failure> {
-        let arguments = node_arguments()?;
-        let settings = read_settings(&arguments)?;
-        // The nodes log the warnings, unless they cannot start.
-        settings.check().inspect_err(|_| print_warnings(&settings.warnings()))?;
-        let config = settings.into_config();
+        let (arguments, config) = node_settings(NODES, read_settings)?;
         let base = &config.base;
-        if !base.apps.contains(&App::Gateway) {
-            return Err("the setting apps lacks gateway, so the nodes would accept no worker. \
-                        Remove that setting, or add gateway to it"
-                .into());
-        }
         let clients = bind("listen.address", base.listen.address)?;
         let admin = bind("admin.address", base.admin.address)?;
         let workers = bind("gateway.address", base.gateway.address)?;
@@ -83,12 +75,7 @@ impl Cluster {
         let proxied = bind("listen.address", SocketAddr::new(workers.address.ip(), 0))?;
         let folder = NodesFolder::create(&base.data_dir)?;
         let mut members = plan_members(NODES, proxied.address.port(), &folder.path)?;
-        members.iter_mut().for_each(|it| it.is_trial = true);
-        let ports =
-            members.iter().flat_map(|it| [it.listen, it.admin, it.gateway, it.push, it.cluster]);
-        let reserved = ports.filter_map(system::reserve_port).collect();
-        TrialOptions::clear(&folder.path)
-            .map_err(|source| StartError::Write { path: folder.path.clone(), source })?;
+        let reserved = prepare_members(&mut members, &folder)?;
         // Before the application starts, because its reloader would notice the file.
         let addresses = Addresses {
             name: base.node.name.clone(),
@@ -126,36 +113,14 @@ impl Cluster {
             )
         };
         tokio::select! {
-            Err(failure) = self.run_nodes() => failure,
+            Err(failure) = run_nodes(nodes, &self.folder, report::show_options) => failure,
             _ = ports => unreachable!("a bound port is served for ever"),
-        }
-    }
-
-    /// Settings are fixed at a node's start, so other options of the application need a new cluster.
-    async fn run_nodes(&self) -> Result<Infallible, Failure> {
-        loop {
-            let applied = self.options();
-            let changed = async {
-                while self.options() == applied {
-                    sleep(POLL_INTERVAL).await;
-                }
-            };
-            tokio::select! {
-                Err(failure) = try_join_all(self.nodes.iter().map(NodeProcess::keep_running)) => {
-                    return Err(failure);
-                }
-                () = changed => {}
-            }
-            self.kill().await;
-            report::show_options(&self.options());
-            self.nodes.iter().try_for_each(|node| self.folder.remove_data_of(&node.member.name))?;
         }
     }
 
     /// The settings that the application's options need, as TOML.
     pub(super) fn options(&self) -> String {
-        // The nodes report a file that they cannot read.
-        TrialOptions::read(self.folder()).map(|options| options.applied).unwrap_or_default()
+        options_in(&self.folder)
     }
 
     /// The options never repeat a setting of the project.
@@ -186,16 +151,12 @@ impl Cluster {
 
     /// The environment variables of a worker.
     pub(super) fn variables(&self) -> [(&'static str, String); 2] {
-        [
-            ("FLOTILLA_URL", self.url("ws", self.workers.address)),
-            ("FLOTILLA_PUSH_URL", self.url("http", self.push.address)),
-        ]
+        variables(&self.config, self.workers.address, self.push.address)
     }
 
     /// The URL of a port that has TLS if clients have it.
     pub(super) fn url(&self, scheme: &str, address: SocketAddr) -> String {
-        let has_tls = self.config.base.encryption().is_ok_and(|(_, tls)| tls.is_some());
-        format!("{scheme}{}://{address}", if has_tls { "s" } else { "" })
+        url(&self.config, scheme, address)
     }
 
     /// The name and the node of each worker. Empty while no node responds.
@@ -215,9 +176,86 @@ impl Cluster {
     }
 }
 
+/// Returns the arguments of each of `count` nodes, and the checked settings that these give.
+pub(super) fn node_settings(
+    count: usize,
+    read_settings: &ReadSettings<'_>,
+) -> Result<(Vec<OsString>, FullConfig), Failure> {
+    let arguments = node_arguments(count)?;
+    let settings = read_settings(&arguments)?;
+    // The nodes log the warnings, unless they cannot start.
+    settings.check().inspect_err(|_| print_warnings(&settings.warnings()))?;
+    let config = settings.into_config();
+    if !config.base.apps.contains(&App::Gateway) {
+        return Err("the setting apps lacks gateway, so the nodes would accept no worker. \
+                    Remove that setting, or add gateway to it"
+            .into());
+    }
+    Ok((arguments, config))
+}
+
+/// Lets the members take the application's options. Returns the sockets that reserve their ports.
+pub(super) fn prepare_members(
+    members: &mut [DevMember],
+    folder: &NodesFolder,
+) -> Result<Vec<TcpSocket>, Failure> {
+    members.iter_mut().for_each(|it| it.is_trial = true);
+    let ports =
+        members.iter().flat_map(|it| [it.listen, it.admin, it.gateway, it.push, it.cluster]);
+    let reserved = ports.filter_map(system::reserve_port).collect();
+    TrialOptions::clear(&folder.path)
+        .map_err(|source| StartError::Write { path: folder.path.clone(), source })?;
+    Ok(reserved)
+}
+
+/// Settings are fixed at a node's start, so other options of the application need a new cluster.
+/// `on_restart` gets these options.
+pub(super) async fn run_nodes(
+    nodes: &[NodeProcess],
+    folder: &NodesFolder,
+    on_restart: fn(&str),
+) -> Result<Infallible, Failure> {
+    loop {
+        let applied = options_in(folder);
+        let changed = async {
+            while options_in(folder) == applied {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            Err(failure) = try_join_all(nodes.iter().map(NodeProcess::keep_running)) => {
+                return Err(failure);
+            }
+            () = changed => {}
+        }
+        join_all(nodes.iter().map(NodeProcess::kill)).await;
+        on_restart(&options_in(folder));
+        nodes.iter().try_for_each(|node| folder.remove_data_of(&node.member.name))?;
+    }
+}
+
+fn options_in(folder: &NodesFolder) -> String {
+    // The nodes report a file that they cannot read.
+    TrialOptions::read(&folder.path).map(|options| options.applied).unwrap_or_default()
+}
+
+/// The environment variables that lead workers and emitters to these addresses.
+pub(super) fn variables(
+    config: &FullConfig,
+    gateway: SocketAddr,
+    push: SocketAddr,
+) -> [(&'static str, String); 2] {
+    [("FLOTILLA_URL", url(config, "ws", gateway)), ("FLOTILLA_PUSH_URL", url(config, "http", push))]
+}
+
+fn url(config: &FullConfig, scheme: &str, address: SocketAddr) -> String {
+    let has_tls = config.base.encryption().is_ok_and(|(_, tls)| tls.is_some());
+    format!("{scheme}{}://{address}", if has_tls { "s" } else { "" })
+}
+
 /// The arguments of `dev` that give a node the settings of this command.
-fn node_arguments() -> Result<Vec<OsString>, Failure> {
-    let nodes = NODES.to_string();
+fn node_arguments(count: usize) -> Result<Vec<OsString>, Failure> {
+    let nodes = count.to_string();
     let start = ["dev", "--config", SETTINGS_OF_INIT, "--nodes", &nodes];
     let mut arguments = Vec::from(start.map(OsString::from));
     let own = SettingsReport::of_project()?;

@@ -100,7 +100,7 @@ impl Launch {
         if self.python.is_some() {
             command.args(["-m", PYTHON_MODULE]).arg(&self.program);
         }
-        command.env("FLOTILLA_PRELOAD", "1");
+        command.env("FLOTILLA_PRELOAD", "1").env("FLOTILLA_TRY_FOLDER", folder);
         let mut options = env::var_os("NODE_OPTIONS").unwrap_or_default();
         match &self.node {
             Some(NodeLoader::File(register)) => {

@@ -6,8 +6,12 @@
 //! 3. `application.rs` starts and stops the command. `process_tree.rs` finds its other processes.
 //! 4. `report.rs` tells the user whether the application has become a worker.
 //!
+//! If the command runs tests (`test_commands.rs`), `test_nodes.rs` replaces steps 2 and 4: each test
+//! process gets a single node of its own.
+//!
 //! These change with this folder: `deploy/npm/flotilla.js`, which leaves the terminal to this
-//! command, and `trial.js` and `trial.py` of the worker packages.
+//! command, and `trial.js`, `test-node.js`, `trial.py` and `flotilla_preload.py` of the worker
+//! packages.
 
 mod application;
 mod client_port;
@@ -15,6 +19,8 @@ mod cluster;
 mod launch;
 mod process_tree;
 mod report;
+mod test_commands;
+mod test_nodes;
 
 use std::cell::Cell;
 use std::ffi::OsString;
@@ -31,6 +37,7 @@ use crate::util::system::{self, Stop, StopSignals};
 use application::Application;
 use cluster::{Cluster, ReadSettings};
 use launch::Launch;
+use test_nodes::TestNodes;
 
 pub(super) const NAME: &str = "try";
 
@@ -39,6 +46,8 @@ Examples:
   npx flotilla try npm start
   flotilla try uvicorn main:app
   uv run flotilla try uvicorn main:app
+  npx flotilla try npm test
+  flotilla try pytest
 
 The nodes read flotilla/settings.toml. If that file is missing, this command writes it.
 They also take the application's path, parser and recovery, unless that file sets them.
@@ -51,13 +60,18 @@ pub(super) struct TryFlags {
     #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
     command: Vec<OsString>,
 
+    /// Give each test process its own node, on free ports. This is the default for commands such as npm test and pytest
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", hide_possible_values = true)]
+    test: Option<bool>,
+
     #[arg(long = process_tree::GUARD_FLAG, hide = true)]
     is_guard: bool,
 }
 
 pub(super) fn definition() -> Command {
     TryFlags::augment_args(Command::new(NAME))
-        .about("Run your Node.js or Python application on three nodes on this machine")
+        .about("Run your Node.js or Python application on three nodes on this machine, or run its tests")
         .after_help(EXAMPLES)
         .arg_required_else_help(true)
         .display_order(0)
@@ -77,6 +91,13 @@ pub(super) fn run(flags: TryFlags, read_settings: &ReadSettings<'_>) -> Result<i
     let runtime = Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut signals = StopSignals::new()?;
+        if flags.test.unwrap_or_else(|| test_commands::runs_tests(&flags.command)) {
+            let nodes = TestNodes::prepare(read_settings)?;
+            return tokio::select! {
+                Err(failure) = nodes.serve() => Err(failure),
+                code = run_tests(&launch, &nodes, &mut signals) => code,
+            };
+        }
         let cluster = Cluster::prepare(read_settings)?;
         init::note_trial(&flags.command);
         let result = tokio::select! {
@@ -87,6 +108,31 @@ pub(super) fn run(flags: TryFlags, read_settings: &ReadSettings<'_>) -> Result<i
         cluster.kill().await;
         result
     })
+}
+
+async fn run_tests(
+    launch: &Launch,
+    nodes: &TestNodes,
+    signals: &mut StopSignals,
+) -> Result<i32, Failure> {
+    let mut command = launch.command(nodes.folder())?;
+    // Tests must not reach the cluster of a development server whose variables the shell has.
+    command.env_remove("FLOTILLA_URL").env_remove("FLOTILLA_PUSH_URL").envs([nodes.variable()]);
+    let mut tests = Application::start(command, &launch.text)?;
+    raise_open_files();
+    let stop = tokio::select! {
+        biased;
+        stop = signals.recv() => Some(stop),
+        () = tests.exited() => None,
+    };
+    let status = tests.stop(stop, signals).await?;
+    if status.success() && !nodes.was_asked() {
+        report::warn(
+            "no test has used Flotilla, because no process of the command has asked for a node. \
+                      Your test runner must pass on NODE_OPTIONS and the variables FLOTILLA_*",
+        );
+    }
+    Ok(system::shell_exit_code(status))
 }
 
 /// The nodes serve until this returns, because a worker needs them for a graceful shutdown.
@@ -100,7 +146,9 @@ async fn run_application(
         stop = signals.recv() => return Ok(if stop == Stop::Interrupt { 130 } else { 143 }),
     }
     report::say(&format!("Three nodes are running. Starting: {}\n", launch.text));
-    let mut application = Application::start(launch, cluster)?;
+    let mut command = launch.command(cluster.folder())?;
+    command.envs(cluster.variables());
+    let mut application = Application::start(command, &launch.text)?;
     // Only now, because the application would inherit the limit.
     raise_open_files();
 

@@ -157,6 +157,8 @@ pub(super) async fn greet(cluster: &Cluster, node: &str) {
     let mut rows = Vec::from_iter(program);
     rows.push(("Clients", format!("your own port as before, or {url}")));
     rows.push(("Status", format!("http://{}/", cluster.admin.address)));
+    let [_, (name, push_url)] = cluster.variables();
+    rows.push(("Jobs", system::export_command(name, &push_url)));
     if let Some(file) = cluster.token_secret_file() {
         rows.push(("Tokens", format!("HS256, with the secret in {}", file.display())));
     }

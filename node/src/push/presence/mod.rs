@@ -59,6 +59,8 @@ pub(crate) struct PresenceSettings {
     pub(crate) rooms: PresenceRooms,
     pub(crate) keys: Arc<[String]>,
     pub(crate) grace: Duration,
+    /// For the node of a test process, whose next test must begin without members.
+    pub(crate) grace_needs_worker: bool,
     pub(crate) notify: Option<PresenceNotify>,
     /// How long the backend may take for a batch.
     pub(crate) timeout: Duration,
@@ -179,6 +181,9 @@ impl PresenceTasks {
                 // It may have millions of members, and this thread serves clients.
                 drop(tokio::task::spawn_blocking(move || drop(tracker)));
                 return;
+            }
+            if self.settings.grace_needs_worker {
+                tracker.suspend_grace(!raft.read_state(|state| state.has_serving_worker()));
             }
             let compared = tokio::task::spawn_blocking(move || {
                 let steps = tracker.compare(&input, audience, now);

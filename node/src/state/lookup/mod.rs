@@ -284,6 +284,11 @@ impl State {
         self.workers.refusal(application, program)
     }
 
+    /// Whether any worker is listed and has not begun to stop.
+    pub(crate) fn has_serving_worker(&self) -> bool {
+        self.workers.rows.iter().any(|row| !row.is_draining)
+    }
+
     /// Whether a worker has its link at this node.
     pub(crate) fn has_workers_at(&self, node: NodeId) -> bool {
         let alive = self.alive(node);

@@ -135,6 +135,7 @@ pub(crate) struct Tracker {
     unsure: BTreeSet<MemberKey>,
     /// The ends of grace periods, one for each member.
     graces: BTreeSet<(u64, MemberKey)>,
+    is_grace_suspended: bool,
     /// When the watchers of each large room get its changed count.
     counts_due: BTreeMap<RoomKey, u64>,
     /// The version of the roster that `unsure` refers to.
@@ -170,12 +171,18 @@ impl Tracker {
             outage: None,
             unsure: BTreeSet::new(),
             graces: BTreeSet::new(),
+            is_grace_suspended: false,
             counts_due: BTreeMap::new(),
             known_version: None,
             last_version: random,
             has_scanned: false,
             has_stepped: false,
         }
+    }
+
+    /// While this is set, each comparison ends all grace periods.
+    pub(crate) fn suspend_grace(&mut self, is_suspended: bool) {
+        self.is_grace_suspended = is_suspended;
     }
 
     /// Returns the steps to propose, one after the other.
@@ -190,6 +197,14 @@ impl Tracker {
         self.count_sockets(input, now);
         if self.known_version.replace(presence.version) != Some(presence.version) {
             self.doubt_all(presence, now);
+        }
+        while self.is_grace_suspended
+            && let Some((_, key)) = self.graces.pop_first()
+        {
+            if let Some(member) = self.members.get_mut(&key) {
+                member.grace_end_ms = 0;
+            }
+            self.unsure.insert(key);
         }
         while self.graces.first().is_some_and(|(end_ms, _)| *end_ms <= now.steady_ms) {
             self.unsure.extend(self.graces.pop_first().map(|(_, key)| key));
