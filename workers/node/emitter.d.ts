@@ -1,7 +1,20 @@
 import type { SecureContextOptions } from "node:tls";
 
+/** A user in a room with presence. */
+export interface RoomMember {
+  room: string;
+  user: string;
+  /** The session keys that `presence.keys` names, or `null` if they exceed 1 KiB. */
+  info: Record<string, any> | null;
+  /** RFC 3339. */
+  since: string;
+}
+
 export interface EmitterOptions {
-  /** The `push.address` of one or more nodes, as `http://` or `https://` URLs. Default: `FLOTILLA_PUSH_URL`. */
+  /**
+   * The `push.address` of one or more nodes, as `http://` or `https://` URLs. Default: `FLOTILLA_PUSH_URL`.
+   * Without any URL, calls reach the process's own server while it listens, and otherwise throw.
+   */
   url?: string | string[];
   /** One of the nodes' `push.keys`. Default: `FLOTILLA_PUSH_KEY`. */
   key?: string;
@@ -34,6 +47,18 @@ export interface BroadcastOperator<EmitEvents extends Events = AnyEvents> {
   /** Has no effect. */
   compress(compress: boolean): BroadcastOperator<EmitEvents>;
   emit<Event extends keyof EmitEvents & string>(event: Event, ...args: Parameters<EmitEvents[Event]>): Promise<void>;
+  /**
+   * Emits, and resolves to the number of connected sockets that match. It resolves to `null` if the cluster already knew
+   * the call's idempotency key, because it does not store the first attempt's count.
+   */
+  emitWithCount<Event extends keyof EmitEvents & string>(
+    event: Event,
+    ...args: Parameters<EmitEvents[Event]>
+  ): Promise<number | null>;
+  /** The users in the rooms of `to` or `in`, sorted by room and user. The rooms must be in `presence.rooms`. */
+  members(): Promise<RoomMember[]>;
+  /** For 5 minutes, the same call with the same key takes effect only once. Another call with that key fails. */
+  idempotencyKey(key: string): BroadcastOperator<EmitEvents>;
   socketsJoin(rooms: string | string[]): Promise<void>;
   socketsLeave(rooms: string | string[]): Promise<void>;
   disconnectSockets(close?: boolean): Promise<void>;

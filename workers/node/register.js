@@ -14,6 +14,8 @@ const { guardOldEmitter, noteReplacedEmitter } = require("./lib/adapters/old-sen
 const { defaults } = require("./lib/options");
 const { packageName } = require("./lib/process/program");
 const { handOverBeforeListeners } = require("./lib/process/shutdown");
+const { hookSandboxes } = require("./lib/process/sandboxes");
+const { CLIENT_FILE, ensureTestNode, isInTests } = require("./lib/process/test-node");
 const { hideOption } = require("./lib/process/trial");
 
 /** The main file of Socket.IO 3 and 4, and of Socket.IO 2. Frameworks often have a copy of their own. */
@@ -60,11 +62,13 @@ function replaceOwnCopy(flotilla) {
 // Socket.IO is loaded as late as possible, because an instrumentation patches only the files that are loaded after it.
 if (!packageFile || !ownCopy || require.cache[ownCopy]?.loaded) replaceOwnCopy(require("./index"));
 
-// `require` and `import` both end at the main file.
-/** @type {{ exports: any, load(file: string): void }} */
-const prototype = /** @type {any} */ (Module.prototype);
-const { load } = prototype;
-prototype.load = function (file) {
+/**
+ * @param {{ exports: any }} target the module of `file`
+ * @param {string} file
+ * @param {() => void} load runs the file's own code
+ */
+function intercept(target, file, load) {
+  if (isInTests && CLIENT_FILE.test(file)) ensureTestNode();
   const isOtherCopy = file !== ownCopy && (MAIN_FILE.test(file) || OLDEST_MAIN_FILE.test(file));
   // A tool's copy may be of any version. The application can share one outside the tool's folder.
   if (isOtherCopy && isOfTool(file.replace(/node_modules[\\/]socket\.io[\\/].*$/, ""))) notePackage();
@@ -73,20 +77,33 @@ prototype.load = function (file) {
     const { replacementFor, warnOfFirstProtocol } = require("./lib/process/old-versions");
     const folder = dirname(dirname(file));
     if (MAIN_FILE.test(file))
-      return void Object.assign(this, { filename: file, exports: replacementFor(folder, flotilla), loaded: true });
+      return void Object.assign(target, { filename: file, exports: replacementFor(folder, flotilla), loaded: true });
     warnOfFirstProtocol(folder);
   }
   if (REDIS_EMITTER_FILE.test(file)) {
     noteReplacedEmitter(file);
-    load.call(this, file);
-    this.exports.Emitter = require("./lib/emitter/redis-emitter").replacementOf(this.exports.Emitter);
+    load();
+    target.exports.Emitter = require("./lib/emitter/redis-emitter").replacementOf(target.exports.Emitter);
     return;
   }
   hasBegunPackage ||= file === packageFile;
-  load.call(this, file);
-  guardOldEmitter(file, this);
-  if (file === packageFile) replaceOwnCopy(this.exports);
+  load();
+  guardOldEmitter(file, target);
+  if (file === packageFile) replaceOwnCopy(target.exports);
   // The package loads this copy itself, and has no exports until it has finished.
   else if (file === ownCopy && (!hasBegunPackage || require.cache[String(packageFile)]?.loaded))
     replaceOwnCopy(require("./index"));
+}
+
+// `require` and `import` both end at the main file.
+/** @type {{ exports: any, load(file: string): void }} */
+const prototype = /** @type {any} */ (Module.prototype);
+const { load } = prototype;
+prototype.load = function (file) {
+  intercept(this, file, () => load.call(this, file));
 };
+
+if (isInTests && packageFile) hookSandboxes((file) => MAIN_FILE.test(file) || REDIS_EMITTER_FILE.test(file));
+
+// Only for `sandboxes.js`.
+module.exports = { intercept };

@@ -9,6 +9,7 @@ const { isCalledByTool } = require("./process/dev-tools");
 const { Connection, identityParser } = require("./sockets/engine");
 const { notePackage, noteServer, noteStart } = require("./process/idle-process");
 const { KeptAdapter } = require("./adapters/kept-adapter");
+const { followLocalServer } = require("./emitter/local-servers");
 const { addLocalSessions } = require("./data/local-sessions");
 const { watchNest } = require("./sockets/nestjs");
 const official = require("./official");
@@ -17,6 +18,7 @@ const { isChosenServer, readOptions, role } = require("./options");
 const { checkAdapter } = require("./adapters/own-adapter");
 const { checkParser, createReviver } = require("./process/parsers");
 const { filteringAdapters } = require("./data/session-api");
+const { ensureTestNode } = require("./process/test-node");
 const { setImmediate } = require("./timers");
 const { warn, warnOfIgnored } = require("./warnings");
 const { Worker } = require("./worker");
@@ -31,11 +33,11 @@ const workersByServer = new WeakMap();
 let hasPrintedNotice = false;
 
 /**
- * @param {import("../index").FlotillaOptions | false} [flotilla]
- * @returns {Worker | undefined} nothing if the server runs without a cluster
+ * @param {import("../index").FlotillaOptions} [flotilla]
+ * @returns {Worker | undefined} nothing if no URL is set
  */
 function createWorker(flotilla) {
-  if (!isChosenServer() || flotilla === false || isCalledByTool()) return undefined;
+  ensureTestNode();
   const options = readOptions(flotilla ?? {});
   if (options.urls.length > 0) return new Worker(options);
   if (!hasPrintedNotice)
@@ -55,6 +57,8 @@ function clusterOptions(worker) {
 
 class Server extends official.Server {
   #worker;
+  /** Whether the server would be a worker if it had a URL. Emitters then reach its clients. */
+  #replacesCluster;
   /** Whether the application has called `start`, and so gets a refusal itself. */
   #isStartedByCall = false;
   /** Such a request may have ended by the time the server listens. */
@@ -71,10 +75,12 @@ class Server extends official.Server {
     if (target instanceof Object && typeof target === "object" && !target.listen)
       [target, options] = [undefined, target];
     const { flotilla, ...common } = options ?? {};
-    const worker = createWorker(flotilla);
+    const isOfApplication = isChosenServer() && flotilla !== false && !isCalledByTool();
+    const worker = isOfApplication ? createWorker(flotilla || undefined) : undefined;
     if (worker) checkParser(common.parser);
     super({ ...common, ...(worker && clusterOptions(worker)) });
     this.#worker = worker;
+    this.#replacesCluster = isOfApplication && !worker;
     if (worker) {
       worker.startByItself = (why) => worker.isStopped || this.#startByItself(why);
       noteServer(worker.startByItself);
@@ -144,6 +150,7 @@ class Server extends official.Server {
    */
   initEngine(httpServer, options) {
     const worker = this.#worker;
+    if (this.#replacesCluster) followLocalServer(this, httpServer);
     if (!worker) return super.initEngine(httpServer, options);
     this.#configureEngine(worker, options);
     // `options` has this package's own parser.

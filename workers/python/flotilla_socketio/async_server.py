@@ -144,6 +144,10 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
             app.middlewares.insert(0, fronts.aiohttp_front(self.bridge.standby, resource))
             app.on_shutdown.insert(0, lambda _app: self.shutdown())
 
+    async def _handle_eio_connect(self, eio_sid: str, environ: Message) -> Any:
+        self._loop_of_clients = asyncio.get_running_loop()
+        return await super()._handle_eio_connect(eio_sid, environ)
+
     async def _pass_on(self, *args: Any, **options: Any) -> Any:
         """Replaces `handle_request` of python-engineio, which each web server calls."""
         assert self.bridge

@@ -15,6 +15,7 @@ from flotilla_worker.emitter.batch import Batch
 from .adapters.kept_manager import KeptManager, is_queue
 from .adapters.queues import ManagerMembers, attach
 from .adapters.replaced_manager import check_manager, route_calls, show_through
+from .calls import local_servers
 from .calls.bridge import Bridge, Runner
 from .data.sessions import Session
 from .handshakes.proxy import client_url
@@ -62,6 +63,8 @@ class BaseServer:
 
     _emitter: Emitter | None = None
     _given_manager: object = None
+    # Without a cluster: the event loop in which the last client has connected.
+    _loop_of_clients: asyncio.AbstractEventLoop | None = None
 
     def __setattr__(self, name: str, value: object) -> None:
         """An assigned queue counts like `client_manager`. The server keeps its own manager, which has the rooms."""
@@ -90,6 +93,7 @@ class BaseServer:
         """Returns whether the server is only there to emit, as one with a write-only manager is."""
         if is_kept_emitter(manager):
             return True
+        local_servers.servers[self] = {}
         emitter = manager.blocking if isinstance(manager, AsyncEmitter) else manager
         if isinstance(emitter, Emitter):
             self._emitter = emitter
@@ -130,12 +134,16 @@ class BaseServer:
         namespace = namespace or "/"
         selected = []
         for sid, eio_sid in [] if rooms in ([], ()) else server.manager.get_participants(namespace, rooms):
-            own = getattr(server.eio.sockets.get(eio_sid), "session", {}).get(namespace, {})
-            values: Session = {**server.environ.get(eio_sid, {}).get("saved_session", {}), **own}
-            is_match = wanted.keys() <= keys and matches(values, wanted)
+            is_match = wanted.keys() <= keys and matches(self._own_session(namespace, eio_sid), wanted)
             if is_match and sid not in (skip if isinstance(skip, list) else [skip]):
                 selected.append(sid)
         return selected
+
+    def _own_session(self, namespace: str, eio_sid: str) -> Session:
+        """Without a cluster: the values of `save_session` and of Flask's `session`."""
+        server: Any = self
+        own = getattr(server.eio.sockets.get(eio_sid), "session", {}).get(namespace, {})
+        return {**server.environ.get(eio_sid, {}).get("saved_session", {}), **own}
 
     def _own_targets(self, sid: str | None, namespace: str | None, session: Filter | None) -> list[str | None]:
         return [sid] if session is None else [*self._own_sockets(namespace, sid, None, session)]

@@ -1,4 +1,4 @@
-"""The set-up of all tests in this folder. They need no node, and open no connection."""
+"""The set-up of all tests in this folder. They need no node."""
 
 import importlib.util
 import os

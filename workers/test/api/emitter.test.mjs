@@ -16,6 +16,7 @@ before(async () => {
   await cluster.start(3, {
     "push.address": "127.0.0.1:0",
     "push.keys": `[{ key = "${key}" }]`,
+    "presence.rooms": "crew",
     "namespaces./fast.delivery": "direct",
   });
   urls = nodes.map(({ addresses }) => `http://${addresses.push}`);
@@ -167,7 +168,8 @@ test("a job that awaits nothing loses nothing, and its failures show in its outp
     /^1: .*3 calls.*BadKey.*FLOTILLA_PUSH_KEY/,
   );
   assert.match(await run({ FLOTILLA_PUSH_URL: nodes[0].url }), /^1: .*FLOTILLA_PUSH_URL.*push\.address/);
-  assert.match(await run({ EXIT: "1" }), /^1: .*Await emitter\.flush\(\)/);
+  assert.equal(await run({ EXIT: "1" }), "0: ");
+  await until("three more emits", () => seen.length === 6);
 });
 
 test("a batch keeps its key through 429, 503, 504 and a lost connection", async (t) => {
@@ -199,6 +201,80 @@ test("volatile emits share a batch without a key, and go singly to a node that r
       [false, "e"],
     ],
   );
+});
+
+test("a job counts recipients, lists members, and emits once for its own idempotency key", async (t) => {
+  const [ann] = await listeners(t, [{ user: "ann" }, { user: "bea" }]);
+  const run = (user) => new Emitter({ url: urls, key }).session({ user }).idempotencyKey(`paid-${user}`);
+  assert.equal(await run("ann").emitWithCount("news", "paid"), 1);
+  assert.equal(await run("ann").emitWithCount("news", "paid"), null);
+  assert.equal(await run("cem").emitWithCount("news", "paid"), 0);
+  await assert.rejects(run("ann").emit("news", "other"), { code: "KeyReused" });
+  await assert.rejects(run("bea").volatile.emit("news"), { code: "NotReplicated" });
+
+  // The neighbours of a call with a key differ between two runs of a job.
+  const emitter = new Emitter({ url: urls, key });
+  for (const neighbour of [1, 2]) {
+    emitter.emit("news", neighbour);
+    emitter.idempotencyKey("sale").emit("news", "sale");
+  }
+  await emitter.socketsJoin("crew");
+  await until("the emits", () => ann.seen.length === 4);
+  assert.deepEqual(ann.seen, ["paid", 1, "sale", 2]);
+  const users = async () => (await emitter.in("crew").members()).map(({ user }) => user).join();
+  await until("both members", async () => (await users()) === "ann,bea");
+  await assert.rejects(emitter.members(), { code: "BadTarget" });
+  assert.throws(() => emitter.idempotencyKey("é"), /printable ASCII/);
+});
+
+test("members reads all pages", async (t) => {
+  const url = await listen(t, async (incoming, response) => {
+    const { after } = JSON.parse(Buffer.concat(await incoming.toArray()));
+    response.end(JSON.stringify(after ? { members: [after], next: null } : { members: ["first"], next: "second" }));
+  });
+  assert.deepEqual(await new Emitter({ url }).in("crew").members(), ["first", "second"]);
+});
+
+test("at process.exit(0), a request in flight and the calls behind it arrive once", async (t) => {
+  const [{ seen }] = await listeners(t, [{}]);
+  // The first request takes effect, but the job exits before it gets the answer.
+  let requests = 0;
+  const url = await listen(t, (incoming, response) => {
+    const { method, headers } = incoming;
+    const onAnswer = (answer) =>
+      requests++ === 0
+        ? (answer.resume(), job.child.kill("SIGUSR2"))
+        : answer.pipe(response.writeHead(answer.statusCode));
+    incoming.pipe(request(urls[0] + incoming.url, { method, headers, agent: false }, onAnswer));
+  });
+  const code = `const emitter = new (require("@flotilla/socket.io/emitter").Emitter)();
+    emitter.emit("news", 1);
+    emitter.emit("news", 2);
+    process.on("SIGUSR2", () => {
+      emitter.emit("news", 3);
+      process.exit(0);
+    });`;
+  const job = new Process(
+    process.execPath,
+    ["-e", code],
+    { FLOTILLA_PUSH_URL: url, FLOTILLA_PUSH_KEY: key },
+    { cwd: path("") },
+  );
+  assert.deepEqual([await within("the end of the job", job.ended), job.output], [0, ""]);
+  await until("the last emit", () => seen.includes(3));
+  assert.deepEqual(seen, [1, 2, 3]);
+});
+
+test("process.exit(0) becomes 1 if no node confirms the last emit", async (t) => {
+  const code = 'new (require("@flotilla/socket.io/emitter").Emitter)().emit("news"); process.exit(0);';
+  const job = new Process(
+    process.execPath,
+    ["-e", code],
+    { FLOTILLA_PUSH_URL: await listen(t, () => {}) },
+    { cwd: path("") },
+  );
+  assert.equal(await within("the end of the job", job.ended), 1);
+  assert.match(job.output, /ends before 1 calls of an Emitter are confirmed/);
 });
 
 test("after its timeout, a call says whether it may have happened", async (t) => {

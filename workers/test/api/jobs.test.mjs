@@ -79,6 +79,11 @@ test("a server that has not started", async (t) => {
     assert.deepEqual([reports, exit, output], [FIVE, 7, ""]);
   });
 
+  await t.test("sends its calls at process.exit(0)", async (t) => {
+    const { reports, exit, output } = await run(t, `${FIVE_EMITS} process.exit(0);`);
+    assert.deepEqual([reports, exit, output], [FIVE, 0, ""]);
+  });
+
   const overloaded = await listen(t, (_request, response) =>
     response.writeHead(503, { "retry-after": "600" }).end('{"error":{"code":"NoQuorum","happened":"no"}}'),
   );
@@ -117,7 +122,7 @@ test("a server that has not started", async (t) => {
   const withoutAnswer = await listen(t, (request) => request.destroy());
   for (const [when, code, env, expected] of [
     ["without the port", FIVE_EMITS, { FLOTILLA_PUSH_URL: "" }, 1],
-    ["at process.exit(0)", `${FIVE_EMITS} process.exit(0);`, {}, 1],
+    ["at process.exit(0) without a node", `${FIVE_EMITS} process.exit(0);`, { FLOTILLA_PUSH_URL: unreachable }, 1],
     ["after a failure", FIVE_EMITS, { FLOTILLA_PUSH_URL: unreachable, FLOTILLA_PUSH_TIMEOUT: "0" }, 1],
     ["after an unknown outcome", FIVE_EMITS, { FLOTILLA_PUSH_URL: withoutAnswer, FLOTILLA_PUSH_TIMEOUT: "0" }, 1],
     ["without a call for the cluster", `io.local.emit("report");`, { FLOTILLA_PUSH_URL: "" }, 0],
@@ -134,7 +139,7 @@ test("a server that has not started", async (t) => {
     ["as a job without the port", exitAtOnce, { FLOTILLA_PUSH_URL: "", FLOTILLA_ROLE: "job" }, /set FLOTILLA_PUSH_URL/],
     ["as a worker", exitAtOnce, { FLOTILLA_ROLE: "worker" }, /Await io.start/],
     ["with local emits", endLater, { FLOTILLA_STANDBY_EMITS: "local" }, /Await io.start/],
-    ["at process.exit()", exitAtOnce, {}, /Await io.close/],
+    ["at process.exit()", exitAtOnce, { FLOTILLA_PUSH_URL: unreachable }, /Await io.close/],
     ["after a failure", endLater, { FLOTILLA_PUSH_URL: unreachable, FLOTILLA_PUSH_TIMEOUT: "0" }, /Cannot reach/],
     ["for fetchSockets()", `for (const _ of "12345") io.fetchSockets(); process.exitCode = 7;`, {}, /need a worker/],
   ]) {

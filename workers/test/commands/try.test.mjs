@@ -12,6 +12,7 @@ import { prints } from "../lib/advice.mjs";
 import { ask, connect, next, open } from "../lib/clients.mjs";
 import { FLOTILLA, PATIENT, Process, leanPython, path, until, within } from "../lib/cluster.mjs";
 import { reservedPort } from "../lib/ports.mjs";
+import { PYTHON_SERVICE, countNodes, javaScriptService } from "../lib/tested-service.mjs";
 import { signToken } from "../lib/tokens.mjs";
 
 const variableOf = (/** @type {string} */ key) => `FLOTILLA_${key.toUpperCase().replace(".", "__")}`;
@@ -232,6 +233,7 @@ describe("an application on the cluster", { concurrency: 2 }, () => {
       await connect(t, url, { auth: { token } });
       await assert.rejects(connect(t, url), ({ data }) => data.code === "NoToken");
     }
+    assert.equal(trial.printed(/Jobs +(.*)/), `export FLOTILLA_PUSH_URL=http://${push}`);
     const members = await fetch(`http://${push}/v1/members`, {
       method: "POST",
       body: JSON.stringify({ to: { rooms: ["user:7"] } }),
@@ -369,7 +371,69 @@ describe("an application on the cluster", { concurrency: 2 }, () => {
   });
 });
 
+describe("the tests of an application", () => {
+  // This variable would turn an inner `node --test` into a child of the outer one.
+  const env = { NODE_TEST_CONTEXT: undefined };
+
+  test("get one node per file with `npm test`, beside a development server", async (t) => {
+    const scripts = { test: "node --test --test-concurrency=2" };
+    const files = { ...javaScriptService("node:test"), "package.json": JSON.stringify({ scripts }) };
+    const folder = project({ ...files, "server.js": SERVER });
+    const development = start(t, folder, ["node", "server.js"]);
+    const url = await development.url();
+    const client = await connect(t, url);
+    const ofDevelopment = { FLOTILLA_LISTEN__ADDRESS: new URL(url).host, FLOTILLA_URL: url };
+    const tests = start(t, folder, ["npm", "test"], { env: { ...env, ...ofDevelopment } });
+    assert.equal(await within("the end of the tests", tests.ended, () => tests.output), 0, tests.output);
+    assert.equal(countNodes(tests.output), 2);
+    assert.doesNotMatch(tests.output, /Warning|WARN|flotilla: /);
+    await ask(client, "pid");
+    assert.ok(fs.existsSync(join(folder, ".flotilla/addresses.json")));
+  });
+
+  test("can be the example of the manual, which also passes without a node", async (t) => {
+    const [, code] = /```js\n(.*?)```/s.exec(fs.readFileSync(path("../docs/testing.md"), "utf8"));
+    const cwd = project({ "lobby.test.mjs": code });
+    const NODE_OPTIONS = "--require @flotilla/socket.io/register";
+    const alone = new Process(process.execPath, ["--test"], { ...env, NODE_OPTIONS }, { cwd });
+    for (const tests of [alone, start(t, cwd, ["node", "--test"], { env })]) {
+      assert.equal(await within("the end of the tests", tests.ended), 0, tests.output);
+      assert.match(tests.output, /pass 1/);
+    }
+  });
+
+  test("get a node with `pytest`", async (t) => {
+    const tests = start(t, project(PYTHON_SERVICE), ["pytest"], { env: WITH_PYTHON });
+    assert.equal(await tests.end(), 0, tests.output);
+    assert.equal(countNodes(tests.output), 1);
+  });
+
+  test("give their exit code, and get a warning if they pass without a node", async (t) => {
+    for (const code of [0, 3]) {
+      const tests = start(t, project({}), ["--test", "sh", "-c", `exit ${code}`]);
+      assert.equal(await tests.end(), code);
+      assert.equal(/no test has used Flotilla/.test(tests.output), code === 0);
+    }
+  });
+});
+
 describe("the end", { concurrency: 2 }, () => {
+  test("after one Ctrl-C, a server whose launcher has exited gets no second signal", async (t) => {
+    // The server starts to save when `try` has called it slow, and then outlasts several of its polls.
+    const server = `const save = () => setTimeout(() => console.log("saved") ?? process.exit(), 500);
+      process.on("SIGINT", () => process.stdin.on("data", save));
+      setInterval(() => {}, 1000);
+      console.log("up");`;
+    const folder = project({ "server.js": server, "launcher.js": 'require("node:child_process").fork("server.js")' });
+    const trial = start(t, folder, ["node", "launcher.js"]);
+    await prints(trial, /^up/m);
+    process.kill(-trial.pid, "SIGINT");
+    await prints(trial, /Ctrl-C kills it/);
+    trial.child.stdin.write("go\n");
+    await trial.end();
+    assert.match(trial.output, /saved/);
+  });
+
   test("the application reads the terminal, and gets one Ctrl-C while the nodes still run", async (t) => {
     const reader = `require("node:fs").openSync("/dev/tty");
       process.stdin.on("data", (line) => console.log("read", line.toString().trim(), String(process.stdout.isTTY)));`;
@@ -499,7 +563,7 @@ describe("a failed trial", { concurrency: 2 }, () => {
     const bare = project({ "main.py": "" }, { hasPackage: false });
     const installed = project({ "server.js": SERVER });
     for (const [folder, command, code, advice] of [
-      [bare, [], 2, /Usage: flotilla try <COMMAND>/],
+      [bare, [], 2, /Usage: flotilla try .*<COMMAND>/],
       [bare, ["npm", "start"], 1, /@flotilla\/socket.io is not installed[^]*make try/],
       [bare, ["uvicorn", "main:app"], 1, /flotilla-worker is not installed[^]*uv run flotilla try/],
       [installed, ["no-such-command"], 1, /cannot find the command `no-such-command`/],

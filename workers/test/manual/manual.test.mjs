@@ -79,7 +79,10 @@ test("a client of the Python application recovers the event that it has missed",
   assert.deepEqual(lines.map((line) => line.split(":")[0]).sort(), ["first", "missed", "new socket", "recovered"]);
 });
 
-test("the emitter for a build needs its variable only at the first use", () => {
+test("the emitter for a build needs its variable only at the first use", (t) => {
+  const { env } = process;
+  process.env = { ...env, NODE_ENV: "production" };
+  t.after(() => (process.env = env));
   const blocks = readFileSync(path("../docs/node.md"), "utf8").split("```js\n");
   const [code] = blocks.find((block) => block.includes("getEmitter")).split("```");
   const load = new Function("require", `${code} return getEmitter;`);

@@ -1,11 +1,11 @@
-// The manual's commands for launchers and for test runners.
+// The manual's commands for launchers.
 
 import assert from "node:assert/strict";
 import { readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { connect } from "../lib/clients.mjs";
-import { path, startCluster, within } from "../lib/cluster.mjs";
+import { path, startCluster } from "../lib/cluster.mjs";
 import { launch } from "../lib/launch.mjs";
 
 const SERVER = `const http = require("node:http").createServer().listen(0, "127.0.0.1");
@@ -19,8 +19,6 @@ async function project(t, files) {
   const [{ url }] = cluster.nodes;
   const env = {
     PROJECT: cluster.directory,
-    URL: url,
-    NODE_TEST_CONTEXT: undefined,
     npm_config_update_notifier: "false",
   };
   return { url, run: (line) => launch(t, ["sh", "-c", `cd "$PROJECT" && ${line}`], env, cluster) };
@@ -37,20 +35,4 @@ test("the guide's command reaches below a loader, and -r alone prints a hint", a
   await connect(t, url);
   await run("node -r @flotilla/socket.io/register loader.js").says(/^FlotillaWarning: .*NODE_OPTIONS/m);
   assert.doesNotMatch(right.output, /Warning/);
-});
-
-test("with the guide's flag, each test file gets its own clients", async (t) => {
-  const file = `${SERVER}
-    io.on("connection", (socket) => socket.on("file", (ack) => ack(__filename)));
-    require("node:test")("own server", async (t) => {
-      await io.start();
-      const clients = [1, 2, 3].map(() => require("socket.io-client")(process.env.URL, { forceNew: true }));
-      t.after(() => Promise.all([...clients, io].map((each) => each.close())));
-      for (const client of clients) require("node:assert").equal(await client.emitWithAck("file"), __filename);
-    });`;
-  const { run } = await project(t, { "a.test.js": file, "b.test.js": file });
-  const [, command] = /`(node --test .*?)`/.exec(readFileSync(path("../docs/node.md"), "utf8"));
-  const runner = run(`NODE_OPTIONS="--require @flotilla/socket.io/register" ${command} *.test.js`);
-  assert.equal(await within("the tests", runner.ended), 0, runner.output);
-  assert.match(runner.output, /pass 2/);
 });

@@ -220,6 +220,27 @@ except RuntimeError as error:
     assert.deepEqual(await eventsOf(t, code, worker), [[], []]);
   });
 
+  await t.test("a job counts recipients, and emits once for its own idempotency key, also in a batch", async (t) => {
+    const code = `
+import asyncio
+from flotilla_worker import AsyncEmitter, Emitter
+def notify(emitter, team):
+    return emitter.emit("paid", session={"team": team}, count=True, idempotency_key=f"paid-{team}")
+async def main():
+    emitter = AsyncEmitter()
+    async with emitter.batch():
+        await emitter.emit("first")
+        assert await notify(emitter, 7) == 1
+        await emitter.emit("last")
+asyncio.run(main())
+assert (notify(Emitter(), 7), notify(Emitter(), 9)) == (None, 0)
+Emitter().emit("end")`;
+    assert.deepEqual(await eventsOf(t, code), [
+      [["first"], ["paid"], ["last"]],
+      [["first"], ["last"]],
+    ]);
+  });
+
   await t.test("errors name their cause and their fix", async (t) => {
     const code = `
 from flotilla_worker import Emitter

@@ -18,8 +18,8 @@ use super::calls::pending_changes::PendingStep;
 use super::cores::link_phase::LinkStep;
 use super::cores::open_requests::TaskResponse;
 use super::link::Link;
-use super::link::option_check;
 use super::link::worker_stream::{EndCause, StreamEnd, WorkerMessage, WorkerStream};
+use super::link::{cleared_presence, option_check};
 use super::moves::agent_state::AgentState;
 use super::moves::death_checks::{incarnation_token, report_fence};
 use super::requests::server_events::send_server_event;
@@ -75,6 +75,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
         }
         return stream.close(end).await;
     }
+    cleared_presence::wait(&gateway).await;
     let replaced = hello.replaces.as_ref().and_then(|link| link.parse().ok());
     if let Some(agent) = replaced {
         gateway.replace_link(agent).await;

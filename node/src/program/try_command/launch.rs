@@ -28,7 +28,7 @@ const NODE_COMMANDS: [&str; 12] = [
     "pm2",
     "pm2-runtime",
 ];
-const PYTHON_COMMANDS: [&str; 12] = [
+const PYTHON_COMMANDS: [&str; 13] = [
     "python",
     "uv",
     "poetry",
@@ -41,6 +41,7 @@ const PYTHON_COMMANDS: [&str; 12] = [
     "uwsgi",
     "flask",
     "fastapi",
+    "pytest",
 ];
 const PYTHON_FILES: [&str; 3] = ["pyproject.toml", "requirements.txt", "Pipfile"];
 

@@ -1,6 +1,8 @@
 // Adds `members()` to Socket.IO's broadcast operators: the users in rooms with presence.
 "use strict";
 
+const { isListeningLocally } = require("../emitter/local-servers");
+const { localMembers } = require("./local-members");
 const official = require("../official");
 const { ATTEMPT_MS, failure } = require("./questions");
 const { roomNames } = require("./rooms");
@@ -79,9 +81,9 @@ Object.assign(
       if (!adapter.nsp || adapter.nsp.children)
         throw failure("members needs the name of one namespace, and not a pattern or a function", "BadTarget");
       if (rooms.size === 0) return [];
-      if (!adapter.readMembers)
-        throw failure("members needs a cluster, but this server runs without one. Set FLOTILLA_URL", "NoCluster");
-      return adapter.readMembers(rooms, flags.timeout);
+      if (adapter.readMembers) return adapter.readMembers(rooms, flags.timeout);
+      if (isListeningLocally(adapter.nsp.server)) return localMembers([adapter.nsp], roomNames(rooms));
+      throw failure("members needs a cluster, or a server that listens without one. Set FLOTILLA_URL", "NoCluster");
     },
   }),
 );

@@ -2,13 +2,17 @@
 "use strict";
 
 const { encode } = require("../link/payload");
-const { PushClient } = require("./push-client");
-const { PushQueue } = require("./push-queue");
+const { CallRoute } = require("./call-route");
+const { PushError } = require("./push-client");
 const { roomNames } = require("../calls/rooms");
 const { isObject, narrowFilter } = require("../data/session-values");
 const { printOnce } = require("../warnings");
 
 /** @typedef {{ namespace: string, rooms?: string[], except?: string[], session?: Record<string, unknown> }} Target */
+/** @typedef {{ isVolatile?: boolean, key?: string }} Flags */
+
+/** It travels in an HTTP header, which loses spaces at both ends. */
+const IDEMPOTENCY_KEY = /^(?! )[ -~]{1,255}(?<! )$/;
 
 const RESERVED_EVENTS = new Set([
   "connect",
@@ -19,7 +23,7 @@ const RESERVED_EVENTS = new Set([
   "removeListener",
 ]);
 
-/** @type {WeakMap<PushQueue, unknown>} Jobs close their client through `emitter.redisClient`. */
+/** @type {WeakMap<CallRoute, unknown>} Jobs close their client through `emitter.redisClient`. */
 const redisClients = new WeakMap();
 
 /** @param {unknown} rooms one or an array */
@@ -45,23 +49,27 @@ function checkRedisOptions(options) {
 }
 
 class BroadcastOperator {
-  #queue;
+  #route;
   #target;
-  #isVolatile;
+  #flags;
 
   /**
-   * @param {PushQueue} queue
+   * @param {CallRoute} route
    * @param {Target} target
+   * @param {Flags} flags
    */
-  constructor(queue, target, isVolatile = false) {
-    this.#queue = queue;
+  constructor(route, target, flags = {}) {
+    this.#route = route;
     this.#target = target;
-    this.#isVolatile = isVolatile;
+    this.#flags = flags;
   }
 
-  /** @param {Partial<Target>} changes */
-  #with(changes, isVolatile = this.#isVolatile) {
-    return new BroadcastOperator(this.#queue, { ...this.#target, ...changes }, isVolatile);
+  /**
+   * @param {Partial<Target>} changes
+   * @param {Flags} [flags]
+   */
+  #with(changes, flags) {
+    return new BroadcastOperator(this.#route, { ...this.#target, ...changes }, { ...this.#flags, ...flags });
   }
 
   /** @param {unknown} rooms */
@@ -85,7 +93,16 @@ class BroadcastOperator {
   }
 
   get volatile() {
-    return this.#with({}, true);
+    return this.#with({}, { isVolatile: true });
+  }
+
+  /** @param {string} key */
+  idempotencyKey(key) {
+    if (typeof key !== "string" || !IDEMPOTENCY_KEY.test(key))
+      throw new TypeError(
+        "An idempotency key must be a string of 1 to 255 printable ASCII characters, with no space at either end",
+      );
+    return this.#with({}, { key });
   }
 
   /** The settings of the nodes decide on compression. */
@@ -98,6 +115,24 @@ class BroadcastOperator {
    * @param {unknown[]} args
    */
   emit(event, ...args) {
+    return this.#emit(event, args, false);
+  }
+
+  /**
+   * @param {string} event
+   * @param {unknown[]} args
+   */
+  emitWithCount(event, ...args) {
+    return this.#emit(event, args, true);
+  }
+
+  /**
+   * @param {string} event
+   * @param {unknown[]} args
+   * @param {boolean} counts
+   */
+  #emit(event, args, counts) {
+    const { isVolatile } = this.#flags;
     if (typeof event !== "string") throw new TypeError("The name of an event must be a string");
     if (RESERVED_EVENTS.has(event)) throw new Error(`"${event}" is a reserved event name`);
     if (typeof args.at(-1) === "function")
@@ -107,9 +142,32 @@ class BroadcastOperator {
       to: this.#to(),
       event,
       attachments: attachments.length > 0 ? attachments.map((bytes) => bytes.toString("base64")) : undefined,
-      volatile: this.#isVolatile || undefined,
+      volatile: isVolatile,
+      count: counts || undefined,
     });
-    return this.#queue.add("emit", this.#target.namespace, `${fields.slice(0, -1)},"args":${json}}`, this.#isVolatile);
+    const body = `${fields.slice(0, -1)},"args":${json}}`;
+    if (!counts) return this.#call("emit", body, { isVolatile });
+    return this.#call("emit", body, { isVolatile, isAlone: true, read: ({ recipients }) => recipients ?? null });
+  }
+
+  async members() {
+    const { namespace, rooms, except, session } = this.#target;
+    if (!rooms || except || session) {
+      const message = 'members takes only rooms. Write emitter.in("doc:7").members(), without except() or session()';
+      throw new PushError(message, { code: "BadTarget", happened: "no" });
+    }
+    /** @type {import("../../index").RoomMember[]} */
+    const members = [];
+    let after;
+    do {
+      /** @type {string} */
+      const body = JSON.stringify({ to: { namespace, rooms }, after });
+      /** @type {Required<import("./push-client").Answer>} */
+      const page = await this.#route.add({ name: "members", namespace, body, isAlone: true, read: (answer) => answer });
+      members.push(...page.members);
+      after = page.next;
+    } while (after);
+    return members;
   }
 
   /** @param {unknown} rooms */
@@ -135,7 +193,18 @@ class BroadcastOperator {
    * @param {object} fields
    */
   #change(name, fields) {
-    return this.#queue.add(name, this.#target.namespace, JSON.stringify({ to: this.#to(), ...fields }));
+    return this.#call(name, JSON.stringify({ to: this.#to(), ...fields }));
+  }
+
+  /**
+   * @param {string} name
+   * @param {string} body
+   * @param {Partial<import("./push-queue").Request>} [details]
+   */
+  #call(name, body, details) {
+    const { key } = this.#flags;
+    // A key stands for one request, so a retried job must not send the call in another batch.
+    return this.#route.add({ name, namespace: this.#target.namespace, body, key, isAlone: Boolean(key), ...details });
   }
 
   #to() {
@@ -144,7 +213,7 @@ class BroadcastOperator {
 }
 
 class Emitter extends BroadcastOperator {
-  #queue;
+  #route;
 
   /**
    * @param {any} [options] or the Redis client of the Redis emitter, which is ignored with its options
@@ -154,17 +223,17 @@ class Emitter extends BroadcastOperator {
     const isRedis = typeof options?.publish === "function";
     if (!isRedis && !isObject(options))
       throw new TypeError('Pass Emitter nothing, or options such as { url: "http://10.0.0.1:7001", key: "…" }');
-    const queue = options instanceof PushQueue ? options : new PushQueue(new PushClient(isRedis ? {} : options));
+    const route = options instanceof CallRoute ? options : new CallRoute(isRedis ? {} : options);
     const nsp = namespaceName(namespace);
-    super(queue, { namespace: nsp });
-    this.#queue = queue;
+    super(route, { namespace: nsp });
+    this.#route = route;
     this.nsp = nsp;
     if (isRedis || redisOptions) checkRedisOptions(redisOptions);
-    if (isRedis) redisClients.set(queue, options);
+    if (isRedis) redisClients.set(route, options);
     // Not enumerable, because a logged emitter would show the client's password.
-    if (redisClients.has(queue))
+    if (redisClients.has(route))
       Object.defineProperty(this, "redisClient", {
-        value: redisClients.get(queue),
+        value: redisClients.get(route),
         writable: true,
         configurable: true,
       });
@@ -172,14 +241,14 @@ class Emitter extends BroadcastOperator {
 
   /** @param {string} namespace */
   of(namespace) {
-    return new Emitter(this.#queue, undefined, namespace);
+    return new Emitter(this.#route, undefined, namespace);
   }
 
   /** @param {unknown} user */
   revoke(user) {
     if (typeof user !== "string" && !Number.isSafeInteger(user))
       throw new TypeError("Name the user of the tokens with a string or an integer");
-    return this.#queue.add("revoke", this.nsp, JSON.stringify({ sub: user }));
+    return this.#route.add({ name: "revoke", namespace: this.nsp, body: JSON.stringify({ sub: user }) });
   }
 
   /**
@@ -190,7 +259,7 @@ class Emitter extends BroadcastOperator {
     // Without a login, the call would revoke all logins of the user.
     if (![user, login].every((name) => typeof name === "string" || Number.isSafeInteger(name)))
       throw new TypeError("Name the user and the login of the tokens, each with a string or an integer");
-    return this.#queue.add("revoke", this.nsp, JSON.stringify({ sub: user, login }));
+    return this.#route.add({ name: "revoke", namespace: this.nsp, body: JSON.stringify({ sub: user, login }) });
   }
 
   serverSideEmit() {
@@ -198,7 +267,7 @@ class Emitter extends BroadcastOperator {
   }
 
   flush() {
-    return this.#queue.flush();
+    return this.#route.flush();
   }
 }
 

@@ -127,7 +127,7 @@ class JobCalls {
         const client = new PushClient({});
         this.#push = { client, queue: new PushQueue(client, false) };
       }
-      const outcome = this.#push.queue.add(call.name, call.namespace, call.body, call.isVolatile);
+      const outcome = this.#push.queue.add(call);
       this.#unconfirmed += 1;
       outcome.then(undefined, fail).then(() => {
         this.#unconfirmed -= 1;
@@ -167,16 +167,19 @@ class JobCalls {
 
   reportAtExit() {
     const { fetches, outbound } = this.#worker;
-    const count = this.#unconfirmed + (this.#hasStarted ? 0 : this.#dropped + outbound.heldCalls + fetches.size);
+    const unconfirmed = this.#push?.queue.finishAtExit().count ?? 0;
+    const count = unconfirmed + (this.#hasStarted ? 0 : this.#dropped + outbound.heldCalls + fetches.size);
     if (!this.#hasStarted && (count > 0 || this.#mayHaveLostCall)) process.exitCode ||= 1;
     if (count === 0) return;
     const subject = `${count} ${count === 1 ? "call" : "calls"} of a Socket.IO server that has not started`;
-    const outcome = this.#unconfirmed > 0 ? "may not have arrived" : "did not arrive";
-    warnNow("unsent calls", `This process exits, and ${subject} ${outcome}. ${this.#fix}`);
+    const outcome = unconfirmed > 0 ? "may not have arrived" : "did not arrive";
+    warnNow(
+      "unsent calls",
+      `This process exits, and ${subject} ${outcome}. ${unconfirmed > 0 ? EARLY_EXIT_FIX : this.#fix}`,
+    );
   }
 
   get #fix() {
-    if (this.#unconfirmed > 0) return EARLY_EXIT_FIX;
     if (this.#isExempt) return NO_START_FIX;
     return variable("FLOTILLA_PUSH_URL") ? (this.#failure ?? NEEDS_LINK_FIX) : NO_PUSH_FIX;
   }

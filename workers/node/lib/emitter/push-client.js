@@ -1,7 +1,7 @@
 // Posts one call to the HTTP API of the nodes, and repeats it, at the next node, for as long as that is safe.
 "use strict";
 
-const { randomInt, randomUUID } = require("node:crypto");
+const { randomInt } = require("node:crypto");
 const http = require("node:http");
 const https = require("node:https");
 const { tlsOfEnvironment, variable } = require("../options");
@@ -20,7 +20,10 @@ const BYTES_PER_MS = 1500;
 const MAX_TIMEOUT_MS = 240_000;
 const MAX_PAUSE_MS = 1000;
 const IDLE_CONNECTION_MS = 4000;
-const MAX_ANSWER_CHARS = 65_536;
+/** A page of 1,000 members with the longest names fits. */
+const MAX_ANSWER_CHARS = 16 * 1024 * 1024;
+
+/** @typedef {{ repeated?: boolean, recipients?: number, members?: import("../../index").RoomMember[], next?: string | null }} Answer */
 
 class PushError extends Error {
   name = "PushError";
@@ -50,9 +53,9 @@ function baseUrl(text) {
 /**
  * @param {URL} url
  * @param {http.IncomingMessage} response
- * @returns {Promise<PushError | undefined>}
+ * @returns {Promise<PushError | Answer>}
  */
-async function errorOf({ host }, response) {
+async function readResponse({ host }, response) {
   const { statusCode: status = 0, headers } = response;
   let text = "";
   for await (const chunk of response.setEncoding("utf8")) if ((text += chunk).length > MAX_ANSWER_CHARS) break;
@@ -67,7 +70,7 @@ async function errorOf({ host }, response) {
     // A job may repeat one mistake for each of its users.
     if (typeof hint === "string")
       warnOnce(hint.replace(/-?\d[\d.]*/g, ""), `The node at ${host} reports for a call of an Emitter: ${hint}`);
-    return undefined;
+    return answer;
   }
   const retryAfterMs = Number(headers["retry-after"]) * 1000 || 0;
   if (typeof answer?.error?.code !== "string") {
@@ -84,10 +87,33 @@ async function errorOf({ host }, response) {
   });
 }
 
+/**
+ * Checks the options, apart from the URL, and adds the defaults.
+ * @param {import("../../emitter").EmitterOptions} options
+ */
+function readPushOptions(options) {
+  const {
+    url = variable("FLOTILLA_PUSH_URL") ?? "",
+    key = variable("FLOTILLA_PUSH_KEY"),
+    tls = tlsOfEnvironment(),
+    timeout = Number(variable("FLOTILLA_PUSH_TIMEOUT") ?? 30_000),
+    ...unknown
+  } = options;
+  const [misspelt] = Object.keys(unknown);
+  if (misspelt) throw new Error(`${misspelt} is no option of Emitter. Use url, key, tls or timeout`);
+  // A node for development has no keys.
+  if (key !== undefined && (typeof key !== "string" || !/^[ -~]+$/.test(key.trim())))
+    throw new Error(`The key is missing or invalid. ${KEY_FIX}`);
+  if (typeof timeout !== "number" || !(timeout >= 0 && timeout <= MAX_TIMEOUT_MS))
+    throw new Error(
+      `Set FLOTILLA_PUSH_TIMEOUT (or the option timeout) to a number of milliseconds, up to ${MAX_TIMEOUT_MS}`,
+    );
+  return { url, key: key?.trim(), tls, timeout };
+}
+
 class PushClient {
   #nodes;
-  #key;
-  #timeout;
+  #options;
   #turn;
   /** @type {number | undefined} since when no node has given a final answer */
   #failingSince;
@@ -96,30 +122,18 @@ class PushClient {
 
   /** @param {import("../../emitter").EmitterOptions} options */
   constructor(options) {
-    const {
-      url = variable("FLOTILLA_PUSH_URL") ?? "",
-      key = variable("FLOTILLA_PUSH_KEY"),
-      tls = tlsOfEnvironment(),
-      timeout = Number(variable("FLOTILLA_PUSH_TIMEOUT") ?? 30_000),
-      ...unknown
-    } = options;
-    const [misspelt] = Object.keys(unknown);
-    if (misspelt) throw new Error(`${misspelt} is no option of Emitter. Use url, key, tls or timeout`);
-    const agentOptions = { ...tls, keepAlive: true, timeout: IDLE_CONNECTION_MS };
-    this.#nodes = String(url)
+    this.#options = readPushOptions(options);
+    const agentOptions = { ...this.#options.tls, keepAlive: true, timeout: IDLE_CONNECTION_MS };
+    this.#nodes = String(this.#options.url)
       .split(",")
       .map(baseUrl)
       .map((base) => ({ base, agent: new (base.protocol === "https:" ? https : http).Agent(agentOptions) }));
-    // A node for development has no keys.
-    if (key !== undefined && (typeof key !== "string" || !/^[ -~]+$/.test(key.trim())))
-      throw new Error(`The key is missing or invalid. ${KEY_FIX}`);
-    if (typeof timeout !== "number" || !(timeout >= 0 && timeout <= MAX_TIMEOUT_MS))
-      throw new Error(
-        `Set FLOTILLA_PUSH_TIMEOUT (or the option timeout) to a number of milliseconds, up to ${MAX_TIMEOUT_MS}`,
-      );
-    this.#key = key?.trim();
-    this.#timeout = timeout;
     this.#turn = randomInt(this.#nodes.length);
+  }
+
+  /** The options for an equal client in another thread, unless this one is closed. */
+  get options() {
+    return this.#closing.signal.aborted ? undefined : this.#options;
   }
 
   /** From now on, each call fails at once, unless it may have happened already. */
@@ -130,35 +144,36 @@ class PushClient {
   /**
    * @param {string} name
    * @param {string} body
-   * @param {boolean} isKeyed without an idempotency key, only a call that has not happened is repeated
+   * @param {string | undefined} key without an idempotency key, a change is repeated only if it has not happened
    * @param {number} calledAt by `performance.now()`. Calls that have waited through an outage share its timeout
-   * @returns {Promise<PushError | undefined>}
+   * @returns {Promise<PushError | Answer>}
    */
-  async post(name, body, isKeyed, calledAt) {
+  async post(name, body, key, calledAt) {
     const headers = {
-      ...(this.#key && { authorization: `Bearer ${this.#key}` }),
+      ...(this.#options.key && { authorization: `Bearer ${this.#options.key}` }),
       "content-type": "application/json",
-      ...(isKeyed && { "idempotency-key": randomUUID() }),
+      ...(key && { "idempotency-key": key }),
     };
     let mayHaveHappened = false;
     for (let attempt = 1; ; attempt++) {
       const signal = mayHaveHappened ? undefined : this.#closing.signal;
       if (signal?.aborted) return new PushError("The client is closed", { code: "Unreachable", happened: "no" });
-      const error = await this.#attempt(name, headers, body, signal);
+      const result = await this.#attempt(name, headers, body, signal);
+      const error = result instanceof PushError ? result : undefined;
       mayHaveHappened ||= error?.happened === "unknown";
       if (error && mayHaveHappened) error.happened = "unknown";
       const status = error?.status ?? 503;
       if (!error || (status !== 429 && status < 500)) {
         this.#failingSince = undefined;
         this.#failures = 0;
-        return error;
+        return result;
       }
       this.#turn += 1;
       this.#failingSince ??= performance.now();
-      const timeLeft = Math.max(this.#failingSince, calledAt) + this.#timeout - performance.now();
-      if (timeLeft <= 0 || (mayHaveHappened && !isKeyed)) return error;
+      const timeLeft = Math.max(this.#failingSince, calledAt) + this.#options.timeout - performance.now();
+      if (timeLeft <= 0 || (mayHaveHappened && !key && name !== "members")) return error;
       if (++this.#failures === 2 * this.#nodes.length)
-        warn(`${error.message}. Trying again for up to ${this.#timeout} ms`);
+        warn(`${error.message}. Trying again for up to ${this.#options.timeout} ms`);
       if (attempt % this.#nodes.length !== 0) continue;
       const pause = Math.min(50 * 2 ** (attempt / this.#nodes.length), MAX_PAUSE_MS);
       const wait = Math.min(Math.max(error.retryAfterMs, randomInt(pause / 2, pause)), timeLeft);
@@ -186,7 +201,7 @@ class PushClient {
     const giveUp = () => wasConnected || request.reusedSocket || request.destroy(new Error("the client is closed"));
     signal?.addEventListener("abort", giveUp);
     try {
-      return await errorOf(
+      return await readResponse(
         base,
         await new Promise((resolve, reject) => request.on("response", resolve).on("error", reject).end(body)),
       );
@@ -204,3 +219,6 @@ class PushClient {
 }
 
 exports.PushClient = PushClient;
+exports.PushError = PushError;
+exports.URL_FIX = URL_FIX;
+exports.readPushOptions = readPushOptions;

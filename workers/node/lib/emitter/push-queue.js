@@ -1,17 +1,26 @@
 // The calls of one emitter: sends them in order, one request at a time, and those that have waited as a batch.
 "use strict";
 
+const { randomUUID } = require("node:crypto");
+const { sendAtExit } = require("./exit-thread");
+const { PushError } = require("./push-client");
 const { performance } = require("../timers");
 
+/** @import { Answer } from "./push-client" */
 /**
- * @typedef {object} Call
+ * @typedef {object} Request
  * @property {string} name
  * @property {string} namespace
- * @property {boolean} isVolatile
  * @property {string} body
- * @property {number} bytes
- * @property {number} calledAt
- * @property {(error?: Error) => boolean} settle returns whether the application waits for the outcome
+ * @property {boolean} [isVolatile]
+ * @property {string} [key] the caller's idempotency key
+ * @property {(answer: Answer) => unknown} [read] computes the call's result from the node's answer
+ * @property {boolean} [isAlone] set for a call that a batch cannot contain
+ * @property {{ key?: string }} [inFlight] set while an HTTP request carries the call, with that request's key
+ */
+/**
+ * `settle` returns whether the application waits for the outcome.
+ * @typedef {Request & { bytes: number, calledAt: number, settle(result: Error | Answer): boolean }} Call
  */
 
 const MAX_BATCH_CALLS = 1000;
@@ -23,8 +32,8 @@ const MAX_DIRECT_NAMESPACES = 10_000;
 /** With these, one call of a batch may be the cause. */
 const STATUSES_OF_ONE_CALL = [400, 403, 404, 413];
 
-/** The calls of all emitters that have no outcome yet. */
-let openCalls = 0;
+/** @type {Set<PushQueue>} the queues that have calls without an outcome */
+const busyQueues = new Set();
 
 /**
  * Not a warning of the process, because those can be switched off.
@@ -35,16 +44,9 @@ function reportLoss(message) {
   process.exitCode ||= 1;
 }
 
-process.on("exit", () => {
-  if (openCalls === 0) return;
-  reportLoss(
-    `The process ends before ${openCalls} calls of an Emitter are confirmed. Await emitter.flush() before process.exit()`,
-  );
-});
-
 /**
  * Code for the Redis emitter ignores results. A failure must neither end such a process nor go unnoticed.
- * @extends {Promise<void>}
+ * @extends {Promise<any>}
  */
 class Outcome extends Promise {
   isAwaited = false;
@@ -53,7 +55,7 @@ class Outcome extends Promise {
     return Promise;
   }
 
-  /** @type {Promise<void>["then"]} */
+  /** @type {Promise<any>["then"]} */
   then(onFulfilled, onRejected) {
     this.isAwaited = true;
     return super.then(onFulfilled, onRejected);
@@ -63,6 +65,10 @@ class Outcome extends Promise {
 class PushQueue {
   /** @type {Call[]} */
   #waiting = [];
+  /** @type {Set<Call>} the calls without an outcome, in order */
+  #open = new Set();
+  /** @type {{ count: number, failure?: string } | undefined} */
+  #lossAtExit;
   #waitingBytes = 0;
   #isSending = false;
   /** @type {Outcome | undefined} */
@@ -71,6 +77,16 @@ class PushQueue {
   #directNamespaces = new Set();
   #client;
   #reportsExit;
+
+  static {
+    process.on("exit", () => {
+      for (const queue of busyQueues) {
+        if (!queue.#reportsExit) continue;
+        const { count, failure = "Await emitter.flush() before process.exit()" } = queue.finishAtExit();
+        if (count > 0) reportLoss(`The process ends before ${count} calls of an Emitter are confirmed. ${failure}`);
+      }
+    });
+  }
 
   /**
    * @param {import("./push-client").PushClient} client
@@ -82,30 +98,30 @@ class PushQueue {
   }
 
   /**
-   * @param {string} name
-   * @param {string} namespace
-   * @param {string} body
-   * @returns {Promise<void>}
+   * @param {Request} request
+   * @returns {Promise<any>}
    */
-  add(name, namespace, body, isVolatile = false) {
-    const bytes = Buffer.byteLength(body);
+  add(request) {
+    const bytes = Buffer.byteLength(request.body);
     if (this.#waitingBytes + bytes > MAX_WAITING_BYTES)
       throw new Error("128 MiB of calls wait for the nodes. Await emitter.flush() from time to time");
     /** @type {Outcome} */
     const outcome = new Outcome((resolve, reject) => {
       /** @type {Call["settle"]} */
-      const settle = (error) => {
-        if (!error) resolve();
+      const settle = (result) => {
+        if (!(result instanceof Error)) resolve(request.read?.(result));
         else {
           Promise.prototype.then.call(outcome, undefined, () => {});
-          reject(error);
+          reject(result);
         }
         return outcome.isAwaited;
       };
-      this.#waiting.push({ name, namespace, isVolatile, body, bytes, calledAt: performance.now(), settle });
+      const call = { ...request, bytes, calledAt: performance.now(), settle };
+      this.#waiting.push(call);
+      this.#open.add(call);
     });
     this.#waitingBytes += bytes;
-    if (this.#reportsExit) openCalls += 1;
+    busyQueues.add(this);
     if (!this.#isSending) queueMicrotask(() => this.#sendAll());
     this.#isSending = true;
     return (this.#lastOutcome = outcome);
@@ -125,9 +141,39 @@ class PushQueue {
     );
   }
 
+  /** For an `exit` listener. Sends the open calls of all queues, and returns what this one could not confirm. */
+  finishAtExit() {
+    if (!this.#lossAtExit) {
+      const backlogs = new Map(busyQueues.values().map((queue) => [queue, queue.#backlog()]));
+      const results = sendAtExit([...backlogs.values()]);
+      backlogs.keys().forEach((queue, index) => {
+        const { confirmed, failure } = results[index];
+        queue.#lossAtExit = { count: queue.#callsThatMatter().length - confirmed, failure };
+      });
+    }
+    return this.#lossAtExit ?? { count: 0 };
+  }
+
+  /** Nobody reads an answer after the exit, and a volatile emit needs no confirmation once it has left. */
+  #callsThatMatter() {
+    return [...this.#open].filter(({ name, isVolatile, inFlight }) => name !== "members" && !(isVolatile && inFlight));
+  }
+
+  /** @returns {import("./exit-thread").Backlog} without the calls that could take effect twice */
+  #backlog() {
+    const { options } = this.#client;
+    const calls = options ? this.#callsThatMatter().filter(({ inFlight }) => !inFlight || inFlight.key) : [];
+    return {
+      options: options ?? {},
+      calls: calls.map(({ name, namespace, body, isVolatile, key, isAlone, inFlight }) => {
+        return { name, namespace, body, isVolatile, key, isAlone, inFlight };
+      }),
+    };
+  }
+
   /** Fails the calls behind the present request. */
   cancelWaiting() {
-    const error = Object.assign(new Error("An earlier request has no answer"), { happened: "no" });
+    const error = new PushError("An earlier request has no answer", { code: "Unreachable", happened: "no" });
     this.#finish(this.#waiting.splice(0), error);
   }
 
@@ -138,16 +184,19 @@ class PushQueue {
 
   /** @param {Call} call */
   #canHaveKey({ name, namespace, isVolatile }) {
-    return !isVolatile && !(name === "emit" && this.#directNamespaces.has(namespace));
+    return !isVolatile && name !== "members" && !(name === "emit" && this.#directNamespaces.has(namespace));
   }
 
   #takeBatch() {
     let count = 0;
     let bytes = 0;
-    const isKeyed = this.#canHaveKey(this.#waiting[0]);
+    const [first] = this.#waiting;
+    const isKeyed = this.#canHaveKey(first);
     for (const call of this.#waiting) {
       bytes += call.bytes;
       if (count === MAX_BATCH_CALLS || bytes > MAX_BATCH_BYTES || this.#canHaveKey(call) !== isKeyed) break;
+      // At an exit, a request that was in flight is repeated with the same calls and the same key.
+      if (call.isAlone || call.inFlight?.key !== first.inFlight?.key) break;
       count += 1;
     }
     return this.#waiting.splice(0, Math.max(count, 1));
@@ -165,7 +214,11 @@ class PushQueue {
     const [name, body] = isBatch
       ? ["batch", `{"calls":[${calls.map((call) => `{"${call.name}":${call.body}}`)}]}`]
       : [last.name, last.body];
-    const error = await this.#client.post(name, body, isKeyed, last.calledAt);
+    const inFlight = last.inFlight ?? { key: last.key ?? (isKeyed ? randomUUID() : undefined) };
+    for (const call of calls) call.inFlight = inFlight;
+    const result = await this.#client.post(name, body, inFlight.key, last.calledAt);
+    for (const call of calls) call.inFlight = undefined;
+    const error = result instanceof PushError ? result : undefined;
     // Every node refuses a bad request, so an earlier attempt without an answer has not happened either.
     if (error && (error.happened === "no" || error.status === 400)) {
       if (isBatch && !isKeyed && error.code === "NotReplicated") {
@@ -173,13 +226,13 @@ class PushQueue {
         return;
       }
       if (isBatch && STATUSES_OF_ONE_CALL.includes(error.status ?? 0)) return this.#sendHalves(calls);
-      if (isKeyed && error.code === "NotReplicated" && name === "emit") {
+      if (isKeyed && !last.key && error.code === "NotReplicated" && name === "emit") {
         const [oldest] = this.#directNamespaces.add(last.namespace);
         if (this.#directNamespaces.size > MAX_DIRECT_NAMESPACES) this.#directNamespaces.delete(oldest);
         return this.#send(calls);
       }
     }
-    this.#finish(calls, error);
+    this.#finish(calls, result);
   }
 
   /** @param {Call[]} calls */
@@ -191,15 +244,20 @@ class PushQueue {
 
   /**
    * @param {Call[]} calls
-   * @param {Error & { happened: string }} [error]
+   * @param {PushError | Answer} result
    */
-  #finish(calls, error) {
-    if (this.#reportsExit) openCalls -= calls.length;
-    for (const { bytes } of calls) this.#waitingBytes -= bytes;
-    const unnoticed = calls.filter((call) => !call.settle(error)).length;
-    if (!error || unnoticed === 0) return;
+  #finish(calls, result) {
+    for (const call of calls) {
+      this.#open.delete(call);
+      this.#waitingBytes -= call.bytes;
+    }
+    if (this.#open.size === 0) busyQueues.delete(this);
+    const unnoticed = calls.filter((call) => !call.settle(result)).length;
+    if (!(result instanceof PushError) || unnoticed === 0) return;
     const subject = unnoticed === 1 ? "A call" : `${unnoticed} calls`;
-    reportLoss(`${subject} of an Emitter ${error.happened === "no" ? "failed" : "may have failed"}. ${error.message}`);
+    reportLoss(
+      `${subject} of an Emitter ${result.happened === "no" ? "failed" : "may have failed"}. ${result.message}`,
+    );
   }
 }
 

@@ -4,6 +4,7 @@
 const { Emitter: ClusterEmitter, checkRedisOptions } = require("./emitter");
 const { hasLeftRedis } = require("../adapters/old-senders");
 const { variable } = require("../options");
+const { ensureTestNode } = require("../process/test-node");
 
 const NO_PUSH_URL =
   "@socket.io/redis-emitter cannot reach the clients of the cluster. Set FLOTILLA_PUSH_URL to the push.address of one or more nodes, " +
@@ -62,6 +63,7 @@ function replacementOf(RedisEmitter) {
     constructor(client, options, namespace = "/") {
       super(client, options, namespace);
       this.#options = options;
+      ensureTestNode();
       if (!hasLeftRedis()) return;
       this.#cluster = clusterEmitterOf(namespace);
       checkKey(options);

@@ -12,6 +12,7 @@ const { FLOTILLA_TRY_FOLDER: FOLDER, FLOTILLA_TRY_OPTION: OPTION } = process.env
 const REGISTER = typeof __dirname === "string" ? join(__dirname, "..", "..", "register.js") : "";
 // Node.js ignores the options in the file of such a flag while NODE_OPTIONS is set.
 const READS_OPTIONS_FILE = /^--(env|(experimental-(default-)?)?config)-file/;
+const IS_HOOKED = Symbol.for("flotilla.hookedChildren");
 
 /** @typedef {Record<string, string | undefined>} Variables */
 
@@ -52,6 +53,9 @@ function hookChildren() {
   const children = childProcess;
   const { prototype } = children.ChildProcess;
   const { spawn } = prototype;
+  // Each sandbox of a test runner loads this file again, but shares the module `child_process`.
+  if (IS_HOOKED in prototype) return;
+  prototype[IS_HOOKED] = true;
   prototype.spawn = function (/** @type {{ file: string, args: string[], envPairs?: string[] }} */ options) {
     const { file, args, envPairs = [] } = options;
     const hasFlag = /^node(\.exe)?$/.test(basename(file)) && args.some((it) => READS_OPTIONS_FILE.test(it));

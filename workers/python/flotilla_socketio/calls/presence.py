@@ -9,6 +9,7 @@ from flotilla_worker.data.session import Filter
 
 from ..settings import log
 from ..sockets.threads import run_blocking
+from . import local_servers
 from .bridge import Bridge
 
 
@@ -31,8 +32,10 @@ class PresenceServer:
     async def _read_members(self, to: object, namespace: str | None, is_narrowed: bool) -> list[RoomMember]:
         if not (rooms := member_rooms(to, namespace or "/", is_narrowed)):
             return []
+        if local_servers.is_listening(self):
+            return local_servers.members([self], namespace or "/", rooms)
         if not self.bridge:
-            raise ConfigurationError("members needs a cluster, but this server runs without one. Set FLOTILLA_URL")
+            raise ConfigurationError("members needs a cluster, or a server that listens without one. Set FLOTILLA_URL")
         return await self.bridge.members.read(namespace or "/", rooms, self.bridge.runner.wait_alone)
 
 

@@ -3,6 +3,9 @@
 Each process below `python -m flotilla_socketio` imports this module through `flotilla_worker.pth`. If the command may
 not read that file, this folder is on `PYTHONPATH`, and Python usually imports its `sitecustomize`. If a tracer's file
 of that name hides it, the first import of Socket.IO finds a stand-in here.
+
+When `flotilla try` runs tests, this module also asks for the process's node, and is a plugin of pytest. It has no
+assertions, so it carries the mark PYTEST_DONT_REWRITE.
 """
 
 import functools
@@ -11,6 +14,7 @@ import importlib.machinery
 import importlib.util
 import os
 import sys
+import time
 from collections.abc import Sequence
 from types import ModuleType
 from typing import Any
@@ -18,6 +22,8 @@ from typing import Any
 # They import each other, so `install()` must wait for the outermost import.
 PACKAGES = ("socketio", "flask_socketio", "flotilla_socketio")
 HERE = os.path.dirname(__file__)
+# Seconds for which a test process waits for its node, and between two checks.
+NODE_TIMEOUT, NODE_POLL = 60, 0.01
 
 
 class Installer:
@@ -76,6 +82,41 @@ def replace_stand_in(name: str) -> None:
     del sys.modules[name]
     importlib.import_module(name)
 
+
+def request_test_node() -> None:
+    """Blocks until this process has a node of its own. See node/src/program/try_command/test_nodes.rs."""
+    name = f"{os.getpid()}-{os.urandom(8).hex()}"
+    request = os.path.join(os.environ["FLOTILLA_TRY_TESTS"], name)
+    open(request, "x").close()
+    deadline = time.monotonic() + NODE_TIMEOUT
+    while not os.path.exists(f"{request}.env"):
+        if time.monotonic() > deadline or not os.path.exists(request):
+            raise RuntimeError("`flotilla try` has not started a node for this test process. Its output has the cause")
+        time.sleep(NODE_POLL)
+    with open(f"{request}.env") as reply:
+        os.environ.update((line.split("=")[0], line.split("=")[1]) for line in reply.read().split())
+    os.environ["FLOTILLA_TRY_NODE"] = name
+
+
+def set_plugin(is_listed: bool) -> None:
+    others = [name for name in os.environ.pop("PYTEST_PLUGINS", "").split(",") if name not in ("", __name__)]
+    if names := [*others, __name__] if is_listed else others:
+        os.environ["PYTEST_PLUGINS"] = ",".join(names)
+
+
+def pytest_addoption() -> None:
+    """Runs in each process of pytest, before `conftest.py`. A parallel worker must not share its parent's node."""
+    # A child with another interpreter could not import this plugin.
+    set_plugin(False)
+    if not os.environ["FLOTILLA_TRY_NODE"].startswith(f"{os.getpid()}-"):
+        request_test_node()
+
+
+if os.environ.get("FLOTILLA_TRY_TESTS"):
+    set_plugin(True)
+    # The children of a test share its node.
+    if "FLOTILLA_TRY_NODE" not in os.environ:
+        request_test_node()
 
 installer = Installer()
 sys.meta_path.insert(0, installer)

@@ -98,7 +98,7 @@ class Members:
                 return result
             await wait(Answer(), RETRY_PAUSE)
         raise ClusterError(
-            "members needs a worker that has started and not stopped. Other processes use POST /v1/members",
+            "members needs a worker that has started and not stopped. Other processes use Emitter().members()",
             "Unreachable",
         )
 

@@ -5,11 +5,13 @@ import itertools
 import threading
 from collections.abc import Callable
 from contextvars import ContextVar, Token
-from typing import NamedTuple, ParamSpec
+from typing import Any, NamedTuple, ParamSpec, TypeVar
 
+from .local import LocalClient
 from .push import PushClient, PushError
 
 P = ParamSpec("P")
+T = TypeVar("T")
 MAX_CALLS = 1000
 MAX_CHARACTERS = 256 * 1024
 # With these, one call of a batch may be the cause.
@@ -17,7 +19,7 @@ STATUSES_OF_ONE_CALL = (400, 403, 404, 413)
 
 
 class Call(NamedTuple):
-    client: PushClient
+    client: PushClient | LocalClient
     name: str
     body: str
 
@@ -120,14 +122,23 @@ def send_or_collect(call: Call) -> None:
         batch.send()
 
 
-async def without_blocking(method: Callable[P, None], *args: P.args, **options: P.kwargs) -> None:
+def send_alone(call: Call, key: str | None) -> Any:
+    """Returns the answer to a call that a batch cannot contain. The earlier calls of an open batch go first."""
+    if batch := _batch.get():
+        batch.send()
+    return call.client.call(call.name, call.body, key)
+
+
+async def without_blocking(method: Callable[P, T], *args: P.args, **options: P.kwargs) -> T:
     """Runs a method of `Emitter`. In a batch, it needs a thread only to send."""
-    if not (batch := _batch.get()):
+    is_alone = options.get("count") or options.get("idempotency_key") is not None
+    if is_alone or not (batch := _batch.get()):
         return await asyncio.to_thread(method, *args, **options)
     token = _is_on_loop.set(True)
     try:
-        method(*args, **options)
+        result = method(*args, **options)
     finally:
         _is_on_loop.reset(token)
     if batch.is_due:
         await asyncio.to_thread(batch.send)
+    return result

@@ -1,18 +1,26 @@
 """Reaches clients from a process that is no worker, with the methods of python-socketio's write-only manager."""
 
+import asyncio
 import base64
 import functools
+import os
+import re
 from collections.abc import Callable, Coroutine
-from typing import Any, Concatenate, ParamSpec
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from ..calls.guests import guests_of
+from ..calls.members import RoomMember, member_rooms
 from ..data.session import Filter, checked_filter
 from ..link.codec import arguments, encode
 from ..link.payload import room_name, room_names, target_rooms, to_json
-from .batch import Batch, Call, send_or_collect, without_blocking
+from .batch import Batch, Call, send_alone, send_or_collect, without_blocking
+from .local import LocalClient, local_client
 from .push import PushClient
 
 P = ParamSpec("P")
+T = TypeVar("T")
+# It travels in an HTTP header, which loses spaces at both ends.
+IDEMPOTENCY_KEY = re.compile(r"(?! )[ -~]{1,255}(?<! )")
 # How the addresses of python-socketio's message queues begin.
 QUEUES = ("redis", "valkey", "unix", "amqp", "kafka", "zmq")
 
@@ -40,6 +48,9 @@ class Emitter:
     `url` has the `push.address` of nodes, with commas between them. Defaults: FLOTILLA_PUSH_URL and FLOTILLA_PUSH_KEY.
     The address of a message queue counts as no `url`, and its other arguments are ignored. `json` is a module
     with `dumps`. `timeout` limits the seconds for all attempts of one call.
+
+    Without any URL, calls reach the process's own server while it listens, and otherwise raise `ConfigurationError`.
+    For 5 minutes, the same call with the same `idempotency_key` takes effect only once.
     """
 
     batch = Batch
@@ -58,10 +69,17 @@ class Emitter:
     ) -> None:
         self.json = json
         is_queue = isinstance(url, str) and url.startswith(QUEUES)
-        self._client = functools.cache(lambda: PushClient(None if is_queue else url, key, timeout))
+        self._url = None if is_queue else url
+        self._push_client = functools.cache(lambda: PushClient(self._url, key, timeout))
+        self._has_cluster = False
         # Flask-SocketIO also creates a write-only manager for a server that gets its application later.
         if not is_queue:
             self._client()
+
+    def _client(self) -> PushClient | LocalClient:
+        """Runs before each call, because an application may read its `.env` file after it has created the emitter."""
+        self._has_cluster |= bool(self._url or os.environ.get("FLOTILLA_PUSH_URL") or os.environ.get("FLOTILLA_URL"))
+        return self._push_client() if self._has_cluster else local_client
 
     def emit(
         self,
@@ -75,15 +93,36 @@ class Emitter:
         *,
         session: Filter | None = None,
         ignore_queue: bool = False,
-    ) -> None:
-        """Without rooms and without `session`, emits to the whole namespace. A tuple is several arguments."""
+        count: bool = False,
+        idempotency_key: str | None = None,
+    ) -> int | None:
+        """Without rooms and without `session`, emits to the whole namespace. A tuple is several arguments.
+
+        With `count`, returns the number of connected sockets that match. It returns `None` if the cluster already knew
+        the call's idempotency key, because it does not store the first attempt's count.
+        """
         if callback is not None:
             raise RuntimeError("Only a server that runs as a worker can emit with a callback")
         args = encode(arguments(data), self.json)
-        fields = {"to": target(namespace, target_rooms(to, room), skip_sid, session), "event": event}
+        fields: dict[str, Any] = {"to": target(namespace, target_rooms(to, room), skip_sid, session), "event": event}
+        if count:
+            fields["count"] = True
         if args.attachments:
             fields["attachments"] = [base64.b64encode(attachment).decode() for attachment in args.attachments]
-        self._call("emit", f'{to_json(fields)[:-1]},"args":{args.text}}}')
+        answer = self._call("emit", f'{to_json(fields)[:-1]},"args":{args.text}}}', idempotency_key, is_alone=count)
+        return answer.get("recipients") if count else None
+
+    def members(self, to: Any = None, room: Any = None, namespace: str | None = None) -> list[RoomMember]:
+        """Returns the users in one room or several, sorted by room and user. The rooms must have presence."""
+        rooms = member_rooms(room if to is None else to, namespace or "/", is_narrowed=False)
+        fields: dict[str, Any] = {"to": {"namespace": namespace or "/", "rooms": rooms}}
+        members: list[RoomMember] = []
+        while True:
+            page = self._call("members", to_json(fields), is_alone=True)
+            members += page["members"]
+            if not page.get("next"):
+                return members
+            fields["after"] = page["next"]
 
     def enter_room(
         self,
@@ -93,19 +132,26 @@ class Emitter:
         eio_sid: object = None,
         *,
         session: Filter | None = None,
+        idempotency_key: str | None = None,
     ) -> None:
         # A socket is in the room of its id already. It must not become its own guest.
         if room_name(room) != sid:
-            self._change("join", sid, namespace, session, rooms=[room_name(room)])
+            self._change("join", sid, namespace, session, idempotency_key, rooms=[room_name(room)])
 
     def leave_room(
-        self, sid: str | None, namespace: str | None, room: object, *, session: Filter | None = None
+        self,
+        sid: str | None,
+        namespace: str | None,
+        room: object,
+        *,
+        session: Filter | None = None,
+        idempotency_key: str | None = None,
     ) -> None:
-        self._change("leave", sid, namespace, session, rooms=[room_name(room)])
+        self._change("leave", sid, namespace, session, idempotency_key, rooms=[room_name(room)])
 
-    def close_room(self, room: object, namespace: str | None = None) -> None:
+    def close_room(self, room: object, namespace: str | None = None, *, idempotency_key: str | None = None) -> None:
         name = room_name(room)
-        self._call("leave", to_json({"to": target(namespace, name, None, None), "rooms": [name]}))
+        self._call("leave", to_json({"to": target(namespace, name, None, None), "rooms": [name]}), idempotency_key)
 
     def disconnect(
         self,
@@ -114,12 +160,20 @@ class Emitter:
         *,
         session: Filter | None = None,
         ignore_queue: bool = False,
+        idempotency_key: str | None = None,
     ) -> None:
-        self._change("disconnect", sid, namespace, session)
+        self._change("disconnect", sid, namespace, session, idempotency_key)
 
-    def reconnect(self, sid: str | None = None, namespace: str | None = None, *, session: Filter | None = None) -> None:
+    def reconnect(
+        self,
+        sid: str | None = None,
+        namespace: str | None = None,
+        *,
+        session: Filter | None = None,
+        idempotency_key: str | None = None,
+    ) -> None:
         """Makes the clients connect again, so that they show new tokens."""
-        self._change("reconnect", sid, namespace, session)
+        self._change("reconnect", sid, namespace, session, idempotency_key)
 
     def revoke(self, user: str | int) -> None:
         """Ends the sockets of a user in all namespaces, and revokes the tokens that were issued for that user."""
@@ -132,13 +186,24 @@ class Emitter:
             raise TypeError("Name the login of the tokens with a string or an integer")
         self._call("revoke", to_json({"sub": user, "login": login}))
 
-    def _change(self, name: str, sid: str | None, namespace: str | None, session: Filter | None, **fields: Any) -> None:
+    def _change(
+        self, name: str, sid: str | None, namespace: str | None, session: Filter | None, key: str | None, **fields: Any
+    ) -> None:
         check_sockets(sid, session)
         guests = [guests_of(one) for one in room_names(sid)] if sid is not None else None
-        self._call(name, to_json({"to": target(namespace, sid, guests, session), **fields}))
+        self._call(name, to_json({"to": target(namespace, sid, guests, session), **fields}), key)
 
-    def _call(self, name: str, body: str) -> None:
-        send_or_collect(Call(self._client(), name, body))
+    def _call(self, name: str, body: str, key: str | None = None, is_alone: bool = False) -> dict[str, Any]:
+        """Returns the node's answer if the call `is_alone`, or has the caller's idempotency `key`."""
+        if key is not None and not (isinstance(key, str) and IDEMPOTENCY_KEY.fullmatch(key)):
+            raise ValueError(
+                "idempotency_key must be a string of 1 to 255 printable ASCII characters, with no space at either end"
+            )
+        call = Call(self._client(), name, body)
+        if is_alone or key:
+            return send_alone(call, key)  # type: ignore[no-any-return]
+        send_or_collect(call)
+        return {}
 
     def close(self) -> None:
         """Closes the connections that are kept for the next call."""
@@ -146,11 +211,11 @@ class Emitter:
 
 
 def in_thread(
-    method: Callable[Concatenate[Emitter, P], None],
-) -> Callable[Concatenate["AsyncEmitter", P], Coroutine[Any, Any, None]]:
+    method: Callable[Concatenate[Emitter, P], T],
+) -> Callable[Concatenate["AsyncEmitter", P], Coroutine[Any, Any, T]]:
     @functools.wraps(method)
-    async def call(self: "AsyncEmitter", /, *args: P.args, **options: P.kwargs) -> None:
-        await without_blocking(method, self.blocking, *args, **options)
+    async def call(self: "AsyncEmitter", /, *args: P.args, **options: P.kwargs) -> T:
+        return await without_blocking(method, self.blocking, *args, **options)
 
     return call
 
@@ -171,3 +236,7 @@ class AsyncEmitter:
     revoke = in_thread(Emitter.revoke)
     revoke_login = in_thread(Emitter.revoke_login)
     close = in_thread(Emitter.close)
+
+    async def members(self, to: Any = None, room: Any = None, namespace: str | None = None) -> list[RoomMember]:
+        """See `Emitter.members`."""
+        return await asyncio.to_thread(self.blocking.members, to, room, namespace)

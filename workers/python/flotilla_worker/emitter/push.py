@@ -77,8 +77,9 @@ class PushClient:
         self._hints: set[str] = set()
         self._lock = threading.Lock()
 
-    def call(self, name: str, body: str) -> Any:
-        headers = self._headers | {"Idempotency-Key": uuid.uuid4().hex}
+    def call(self, name: str, body: str, key: str | None = None) -> Any:
+        """`key` is the caller's idempotency key."""
+        headers = self._headers | {"Idempotency-Key": key or uuid.uuid4().hex}
         deadline = time.monotonic() + self._timeout
         turn, failures, happened = self._turn, 0, "no"
         while True:
@@ -88,7 +89,7 @@ class PushClient:
                 if error.happened == "unknown":
                     happened = "unknown"
                 error.happened = happened
-                if error.code == "NotReplicated" and "Idempotency-Key" in headers and happened == "no":
+                if error.code == "NotReplicated" and "Idempotency-Key" in headers and happened == "no" and not key:
                     # The cluster takes this call only without a key.
                     del headers["Idempotency-Key"]
                     continue

@@ -1,5 +1,6 @@
 //! The state of a worker's link that all parts of its agent share.
 
+pub(super) mod cleared_presence;
 pub(super) mod metered_stream;
 pub(super) mod option_check;
 pub(super) mod worker_port;

@@ -1,20 +1,14 @@
 //! Lets a new worker compare its application's options with the settings, before it gets a client.
 
 use std::future::poll_fn;
-use std::time::Duration;
 
 use serde_json::json;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tracing::warn;
 
 use super::worker_stream::{StreamEnd, WorkerStream};
 use crate::gateway::Gateway;
 use crate::gateway::protocol::{Frames, Hello};
-
-/// Clients of a seamless handover stay connected, so their presence may never be cleared.
-const PRESENCE_TIMEOUT: Duration = Duration::from_secs(1);
-
-const PRESENCE_POLL: Duration = Duration::from_millis(5);
 
 /// A worker that cannot serve with these settings closes its link.
 pub(crate) async fn check(
@@ -34,24 +28,12 @@ pub(crate) async fn check(
             state.refusal_of_worker(&hello.application, &hello.program).is_some()
         });
     if is_foreign || options == trial.applied {
-        if trial.is_for_tests {
-            let _ = timeout(PRESENCE_TIMEOUT, wait_for_cleared_presence(gateway)).await;
-        }
         return Ok(());
     }
     if let Err(error) = trial.request(&gateway.node.name, &options) {
         warn!(%error, path = %trial.path.display(), "cannot save the options of the application");
     }
     Err(StreamEnd::NewOptions)
-}
-
-/// The server of a test must not see the members that the previous test's server has left behind.
-async fn wait_for_cleared_presence(gateway: &Gateway) {
-    let raft = gateway.io.cluster().raft();
-    while raft.read_state(|state| !state.has_serving_worker() && state.presence().roster.len() > 0)
-    {
-        sleep(PRESENCE_POLL).await;
-    }
 }
 
 /// Returns the options as a block of settings. Only a trial gets any.
