@@ -37,7 +37,7 @@
 //! | the order of a worker's emits | | `calls/order.rs` decides, `calls/execute.rs` acts |
 //! | calls that outlive their link | | `calls/session.rs` |
 //! | a standby with old data | | `listing/takeover.rs` |
-//! | a removal without a quorum | | `worker_commands.rs`, `calls/waiting_removals.rs` |
+//! | calls and acks without a quorum | | `cores/outage.rs`, `cores/waiting_calls.rs` |
 //! | the copy of `socket.data` that outlives a node | | `calls/data_with_rooms.rs` |
 //! | why an event was dropped | `dropped_events.rs` | |
 //!

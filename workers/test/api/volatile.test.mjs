@@ -84,7 +84,7 @@ test("on three nodes", async (t) => {
   });
 });
 
-test("without a quorum, volatile emits arrive although the emits between them fail", async (t) => {
+test("without a quorum, volatile emits arrive although the emits between them wait", async (t) => {
   const cluster = await startCluster(t, 3, { "cluster.lease": "4s" });
   const io = await serve(t, cluster);
   const [client] = await connected(t, io, cluster.nodes[0].url);

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ask, connect } from "../lib/clients.mjs";
 import { startCluster, until } from "../lib/cluster.mjs";
+import { pause } from "../lib/pause.mjs";
 import { startLoad } from "../lib/load.mjs";
 
 const SETTINGS = { "cluster.lease": "4s" };
@@ -27,19 +28,32 @@ test("clients of other nodes miss nothing when the worker's node returns after i
   t.diagnostic(await load.finish());
 });
 
-test("without a quorum, an event with emits gets no ack, and an event without them does", async (t) => {
+test("without a quorum, only the acks of events with calls wait, and no call is lost", async (t) => {
   const cluster = await start(t);
-  const node = cluster.nodes[2];
-  const client = await connect(t, node.url);
-  await ask(client, "enter");
-  await Promise.all(cluster.nodes.slice(0, 2).map((other) => other.stop("SIGKILL")));
-  let isAcked = false;
-  // The first event waits until the node gives the cluster up. The second one fails at once.
-  for (const number of [1, 2]) {
-    client.emit("count", number, () => (isAcked = true));
-    const echo = () => client.timeout(500).emitWithAck("echo", true);
-    await until("the ack of a later event", () => echo().catch(() => false));
+  const [node, paused] = [cluster.nodes[2], cluster.nodes.slice(0, 2)];
+  const learner = await cluster.addNode(SETTINGS);
+  const clients = [];
+  for (const { url } of [node, learner]) {
+    const client = await connect(t, url);
+    await ask(client, "enter");
+    const received = [];
+    client.onAny((name, number) => name !== "all" && received.push(`${name} ${number}`));
+    clients.push({ client, received });
   }
-  assert.ok((await node.metric("flotilla_worker_acks_withheld_total")) > 0);
-  assert.equal(isAcked, false);
+  for (const other of paused) await pause(other.child);
+  // The first event is older than the node's verdict on the quorum. The second one shares a batch with a plain one.
+  async function countAndEcho({ client, received }) {
+    client.emit("count", 1, () => received.push("ack 1"));
+    await until("the ack of a later event", () => client.timeout(500).emitWithAck("echo", true).catch(() => false));
+    client.emit("count", 2, () => received.push("ack 2"));
+    assert.equal(await ask(client, "echo", 7), 7);
+  }
+  await Promise.all(clients.map(countAndEcho));
+  assert.deepEqual(clients.map(({ received }) => received), [[], []]);
+  for (const other of paused) other.child.kill("SIGCONT");
+  for (const { received } of clients) {
+    await until("both acks", () => received.includes("ack 1") && received.includes("ack 2"), () => received);
+    assert.deepEqual(received.filter((it) => !it.startsWith("ack")), ["own 1", "room 1", "own 2", "room 2"]);
+    for (const number of [1, 2]) assert.ok(received.indexOf(`ack ${number}`) > received.indexOf(`room ${number}`));
+  }
 });

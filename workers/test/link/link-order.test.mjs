@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { describe, test } from "node:test";
 import { WebSocket } from "ws";
 import { Deployment } from "../lib/deployment.mjs";
@@ -110,7 +111,7 @@ describe("a worker's new link", { concurrency: 3 }, () => {
     assert.deepEqual(values, [...numbers, 6001]);
   });
 
-  test("repeats a leave for a socket that has recovered meanwhile, but no join", async (t) => {
+  test("reaches a socket by its name after a recovery, with resent calls and with new ones", async (t) => {
     const cluster = await startCluster(t, 1, { "recovery.skip_middlewares": true });
     const [node] = cluster.nodes;
     const old = await countedWorker(t, cluster, node, { reconnects: true });
@@ -131,9 +132,41 @@ describe("a worker's new link", { concurrency: 3 }, () => {
     const socket = ["/", client.id, login.claim];
     second.send(3, ["join", socket, ["joined"]], 4, ["leave", socket, ["left"]]);
     second.send(5, ["send", socket, ["value", "own"], 0, 0, 0, 0]);
-    second.send(6, emit("joined", ["joined"]), 7, emit("left", ["left"]), 8, emit("end"));
+    const ask = newAsk();
+    second.send(6, ["set_session", socket, { role: "guest" }, []], 7, ["join", socket, ["new"], ask]);
+    second.send(...["joined", "left", "new"].flatMap((room, at) => [8 + at, emit(room, [room])]));
+    second.send(11, ["where", { role: "guest" }, ...emit("guest")], 12, emit("end"));
     await untilValue("end");
-    assert.deepEqual(values, ["offset", "own", "end"]);
+    assert.deepEqual(values, ["offset", "own", "joined", "new", "guest", "end"]);
+    assert.ok((await second.answered(ask)).complete);
+  });
+
+  test("learns whether a numbered done has counted, and whether the last node lives", async (t) => {
+    const { old, relink, cut } = await startSite(t);
+    old.send(1, ["done", 0]);
+    await old.take("settled", 1);
+    await cut();
+    old.send(2, ["done", 0]);
+    const second = await relink(old, 2, 2);
+    assert.equal(second.welcome.settled, 1);
+    assert.equal((await relink(second, 3, 2)).welcome.previous_node_alive, true);
+  });
+
+  test("gives all clients new sockets at a gap, also those that are offline", async (t) => {
+    const cluster = await startCluster(t, 1, { "recovery.skip_middlewares": true });
+    const [node] = cluster.nodes;
+    const worker = await countedWorker(t, cluster, node);
+    const clients = [await connect(t, node.url), await connect(t, node.url)];
+    worker.send(1, emit("offset"));
+    await Promise.all(clients.map((client) => next(client, "value")));
+    clients[0].io.reconnection(false).engine.close();
+    await worker.take("disconnected");
+    worker.send(2, ["gap"]);
+    await next(clients[1], "disconnect");
+    for (const client of clients) {
+      await next(client.connect(), "connect");
+      assert.equal(client.recovered, false);
+    }
   });
 
   test("begins only when a stopping node has committed the emits that followed the handover", async (t) => {
@@ -156,7 +189,53 @@ describe("a worker's new link", { concurrency: 3 }, () => {
 });
 
 describe("a living worker", { concurrency: 2 }, () => {
-  test("has its removals committed after a lost quorum, and its direct emits to their rooms fail meanwhile", async (t) => {
+  test("reaches a socket whose node has died by its number, until it has handled the socket's end", async (t) => {
+    const cluster = await startCluster(t, 1, { "recovery.skip_middlewares": true });
+    const [node, victim] = [cluster.nodes[0], await cluster.addNode({ "recovery.skip_middlewares": true })];
+    const worker = await countedWorker(t, cluster, node, { reconnects: true });
+    await untilWorkers([victim], 1);
+    const client = await connect(t, victim.url);
+    const { values, untilValue } = collectValues(client);
+    const [, number] = await worker.take("connected");
+    worker.send(1, ["join", number, ["left"]], 2, emit("offset"));
+    await untilValue("offset");
+    worker.stallsAt = ([kind]) => kind === "disconnected";
+    client.io.reconnection(false);
+    await victim.stop("SIGKILL");
+    await worker.take("disconnected");
+    const send = (value) => ["send", number, ["value", value], 0, 0, 0, 0];
+    worker.send(3, ["leave", number, ["left"]], 4, send("in flight"));
+    worker.resume();
+    worker.send(5, send("too late"));
+    await worker.take("settled", 5);
+    client.io.uri = node.url;
+    await next(client.connect(), "connect");
+    worker.send(6, emit("left", ["left"]), 7, emit("end"));
+    await untilValue("end");
+    assert.deepEqual(values, ["offset", "in flight", "end"]);
+  });
+
+  test("has the session writes of a message merged, except across a filter and at the limit", async (t) => {
+    const cluster = await startCluster(t, 1);
+    const [node] = cluster.nodes;
+    const worker = await countedWorker(t, cluster, node);
+    const { values, untilValue } = collectValues(await connect(t, node.url));
+    const [, number] = await worker.take("connected");
+    const write = (set, remove = []) => ["set_session", number, set, remove];
+    const ifSet = (key) => ["where", { [key]: 1 }, ...emit(key)];
+    const peakMiB = () => readFileSync(`/proc/${node.child.pid}/status`, "utf8").match(/VmHWM:\s+(\d+)/)[1] / 1024;
+    const before = peakMiB();
+    const many = Array.from({ length: 2000 }, (_, at) => [write({ [`k${at}`]: 1 }), ["join", number, [`r${at}`]]]);
+    const large = write({ large: "x".repeat(60_000) });
+    worker.send(...many.flat(), ifSet("k0"), write({}, ["k0"]), large, write({ last: 1 }));
+    worker.send(...["k0", "k1999", "last"].map(ifSet));
+    await untilValue("last");
+    assert.deepEqual(values, ["k0", "k1999", "last"]);
+    assert.equal((await worker.take("warning"))[2], "SessionTooLarge");
+    assert.ok(peakMiB() - before < 50, `${peakMiB() - before} MiB`);
+  });
+
+  test("has its calls committed after a lost quorum, and its direct emits to rooms of a leave fail meanwhile", async (t) => {
     const cluster = await startCluster(t, 3, { "cluster.lease": "4s", "raft.propose_timeout": "2s" });
     const [node, ...others] = cluster.nodes;
     const worker = await countedWorker(t, cluster, node);
@@ -174,13 +253,14 @@ describe("a living worker", { concurrency: 2 }, () => {
     assert.deepEqual([/waits? for/.test(message), code], [true, "NoQuorum"], message);
     const direct = (room) => ["emit", "/", [room], [], ["value", `direct to ${room}`], 0, 16, 0, 0];
     worker.send(direct("left"), direct("closed"), direct("kept"));
-    await untilValue("direct to kept");
+    worker.send(4, ["join", number, ["new"]], 5, emit("waits", ["new"]), direct("kept"));
+    await until("two direct emits", () => values.length === 2);
 
     for (const other of others) other.child.kill("SIGCONT");
-    await worker.take("settled", 3);
-    worker.send(...["left", "closed", "kept"].flatMap((room, at) => [4 + at, emit(room, [room])]));
+    await worker.take("settled", 5);
+    worker.send(...["left", "closed", "kept"].flatMap((room, at) => [6 + at, emit(room, [room])]));
     await untilValue("kept");
-    assert.deepEqual(values, ["direct to kept", "kept"]);
+    assert.deepEqual(values, ["direct to kept", "direct to kept", "waits", "kept"]);
     const restores = ([kind, , rooms, isMember]) =>
       kind === "rooms" ? rooms.includes("left") : kind === "room" && isMember;
     assert.deepEqual(worker.frames.filter(restores), []);

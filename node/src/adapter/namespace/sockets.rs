@@ -381,9 +381,19 @@ impl Adapter {
                 adapter.local.end_room_call(&socket, claim, &called_rooms);
             }
         });
-        let change = match action {
-            RoomAction::Join => Change::Join { socket, rooms },
-            RoomAction::Leave => Change::Leave { socket, rooms },
+        // `Join` and `Leave` fail if this node has lost the socket before their commit. The call of
+        // a worker must also reach a socket that is detached, or recovered at another node.
+        let follows_socket = persistence.is_some() && self.recovery.is_some();
+        let by_id = || (self.name.clone(), Target::by_id([socket.as_str().into()].into()).into());
+        let change = match (action, follows_socket.then(by_id)) {
+            (RoomAction::Join, None) => Change::Join { socket, rooms },
+            (RoomAction::Leave, None) => Change::Leave { socket, rooms },
+            (RoomAction::Join, Some((namespace, target))) => {
+                Change::JoinMatching { namespace, target, rooms }
+            }
+            (RoomAction::Leave, Some((namespace, target))) => {
+                Change::LeaveMatching { namespace, target, rooms }
+            }
         };
         self.cluster.raft.proposals().enqueue_as(change, (waiter, receipt), persistence)
     }

@@ -41,6 +41,7 @@ use crate::util::lock::Lock as _;
 use calls::data_with_rooms::DataWithRooms;
 use calls::execute::{CallHistory, Execution};
 use calls::incoming::Incoming;
+use calls::session_writes::SessionWrites;
 use cores::link_phase::LinkStep;
 use cores::open_requests::TaskResponse;
 use link::Link;
@@ -66,6 +67,7 @@ struct WorkerAgent {
     listing: WorkerListing,
     history: CallHistory,
     data: DataWithRooms,
+    session_writes: SessionWrites,
     server_events: ServerEvents,
     moves: MoveRequests,
     load: LoadReporter,
@@ -82,6 +84,7 @@ impl WorkerAgent {
             listing: WorkerListing::default(),
             history: CallHistory::default(),
             data: DataWithRooms::default(),
+            session_writes: SessionWrites::default(),
             server_events: ServerEvents::default(),
             moves: MoveRequests::default(),
             load: LoadReporter::default(),
@@ -161,6 +164,9 @@ impl WorkerAgent {
                 || adapter.cluster().raft().read_state(|it| it.keeps_packets_of(adapter.name()));
             (namespace, has_recovery)
         });
+        if !self.link.outage.waits_for_quorum() {
+            self.link.waiting.note_frames(&batch.frames, self.link.outgoing.queued());
+        }
         // A worker that moves sends its `done` to the next agent.
         if batch.losses > 0 && !self.link.phase.is(LinkStep::Moving) {
             let workers = self.link.gateway.router().workers.active().count();
@@ -190,7 +196,9 @@ impl WorkerAgent {
                 if GatewayBug::RefusedSocketStays.is_planted()
                     && link.sockets.get(number).is_some_and(|it| !it.phase().is_accepted()) => {}
             AgentUpdate::Disconnected(number) => {
-                link.sockets.note_end(number, &link.outgoing);
+                if link.sockets.get(number).is_some_and(|it| it.copy_claim.is_some()) {
+                    link.sockets.note_end(number, link.outgoing.queued());
+                }
                 link.sockets.remove(number, &mut link.outgoing)
             }
             AgentUpdate::Closed(_) => link.phase.handle_closed(Instant::now),
@@ -218,16 +226,16 @@ impl WorkerAgent {
         let Some(socket) = self.link.sockets.get_mut(number) else { return };
         for action in socket.take_deferred() {
             self.link.queue().together(|| {
-                self.execution(0, false).run_for_socket(number, action);
+                self.execution(0).run_for_socket(number, action);
                 self.flush_message();
             });
         }
     }
 
     /// Prepares the call with this sequence number.
-    fn execution(&mut self, call: u64, is_removal: bool) -> Execution<'_> {
+    fn execution(&mut self, call: u64) -> Execution<'_> {
         let Self { link, channels, history, .. } = self;
-        Execution { persistence: link.as_call(call, is_removal), link, channels, history }
+        Execution { persistence: link.as_call(call), link, channels, history }
     }
 
     fn open_steps(&self) -> usize {

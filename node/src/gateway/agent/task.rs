@@ -14,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::WorkerAgent;
-use super::calls::pending_changes::PendingStep;
 use super::cores::link_phase::LinkStep;
 use super::cores::open_requests::TaskResponse;
+use super::cores::waiting_calls::WaitingCalls;
 use super::link::Link;
 use super::link::worker_stream::{EndCause, StreamEnd, WorkerMessage, WorkerStream};
 use super::link::{cleared_presence, option_check};
@@ -192,6 +192,8 @@ impl Gateway {
             // Only workers of 0.2.0 read these two. See proto/FORMATS.md.
             "features": ["fetch_timeout"],
             "compatibility": "0.1.9",
+            "socket_names": true,
+            "recovery_window_ms": self.io.longest_recovery().as_millis() as u64,
             "presence": node.notifies_workers,
             "placement": self.config.placement.as_ref().map(Placement::kind),
             "takeover": self.takeover(),
@@ -219,12 +221,14 @@ impl WorkerAgent {
         }
         self.listing.list(&self.link).await?;
         let settled = self.link.resume_calls()?;
+        let is_previous_node_alive = self.link.is_previous_node_alive();
         let channel = self.channels.channel_id(&self.link);
         let Link { gateway, hello, worker, outgoing, .. } = &mut self.link;
         let names = hello.namespaces.clone();
         if !has_moved {
             let mut welcome = gateway.welcome(channel.agent);
             welcome["settled"] = settled.into();
+            welcome["previous_node_alive"] = is_previous_node_alive.into();
             outgoing.queue_frame("welcome", format_args!("{welcome}"));
         }
         let mut remote = gateway.remote_workers.locked();
@@ -389,19 +393,31 @@ impl WorkerAgent {
         self.requests.poll_sends(&mut self.link, context);
     }
 
-    /// Counts a tick. Gives the pending changes up if the quorum is gone.
+    /// Counts a tick. Parks the pending calls when the quorum is gone, and resumes when it is back.
     fn check_quorum(&mut self) {
-        self.link.outage.handle_tick(self.link.cluster.raft().proposals().is_fenced());
-        if self.link.outage.waits_for_quorum() || self.link.pending.is_empty() {
-            return;
+        let link = &mut self.link;
+        let has_waited = link.outage.waits_for_quorum();
+        link.outage.handle_tick(link.cluster.raft().proposals().is_fenced());
+        match (has_waited, link.outage.waits_for_quorum()) {
+            (true, false) => {
+                // Without the incarnation, the routers give the events to the next worker.
+                if link.has_node_ended() && !link.pending.is_empty() {
+                    link.outage.handle_loss(Some(true));
+                }
+                link.park_calls();
+                for (socket, ack) in
+                    self.channels.routers.iter_mut().flat_map(|it| it.take_unsent_acks())
+                {
+                    link.pending.park_ack(&mut link.waiting, socket, ack);
+                }
+                link.waiting.finish_message(link.outgoing.handled());
+            }
+            (false, true) => {
+                link.pending.unpark();
+                link.waiting = WaitingCalls::default();
+            }
+            _ => {}
         }
-        // Without the incarnation, the routers give the events to the next worker.
-        if self.link.has_node_ended() {
-            self.link.outage.handle_loss(Some(true));
-        }
-        self.link.pending.give_up();
-        self.channels.routers.iter_mut().for_each(|channel| channel.fail_unsent());
-        self.link.pending.push(None, PendingStep::Failure);
     }
 
     fn may_read(&self) -> bool {

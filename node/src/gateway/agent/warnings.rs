@@ -68,13 +68,10 @@ impl Link {
         self.warn(Refused::Request(request), error.as_str(), &problem);
     }
 
-    /// For a leave or a disconnect, which stays in the queue when the agent stops waiting.
-    pub(super) fn warn_of_removal(&mut self, refused: Refused, error: ErrorKind) {
-        if matches!(error, ErrorKind::NoQuorum | ErrorKind::Timeout) {
-            self.warn(refused, error.as_str(), "a leave or disconnect waits for the quorum");
-        } else {
-            self.warn_of_action(refused, error);
-        }
+    pub(super) fn warn_of_lost_quorum(&mut self) {
+        let problem =
+            "emits, joins and other calls wait for the quorum, and so do the acks of their events";
+        self.warn(Refused::Frame, ErrorKind::NoQuorum.as_str(), problem);
     }
 
     pub(super) fn warn_of_session(&mut self, socket: SocketNumber, error: ErrorKind) {

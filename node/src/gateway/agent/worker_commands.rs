@@ -1,6 +1,7 @@
 //! Passes each frame of a worker to the part that carries it out, and finishes the pending steps.
 
 use super::WorkerAgent;
+use super::calls::data_with_rooms::write_named_data;
 use super::calls::entry::Admission;
 use super::calls::packet_check::admit_packet;
 use super::calls::pending_changes::{PendingStep, StepOutcome};
@@ -34,9 +35,11 @@ impl WorkerAgent {
         // The changes and the `done` of a message share one log entry: see `router_channel.rs`.
         self.link.queue().together(|| {
             while self.has_ready_frame()
-                && let Some(frame) = self.incoming.frames.pop_front()
+                && let Some(mut frame) = self.incoming.frames.pop_front()
             {
+                self.session_writes.merge(&self.link, &mut frame, &mut self.incoming.frames);
                 self.run_call(frame);
+                self.link.park_calls();
             }
             self.data.finish_entry(&self.link, &self.incoming.frames);
             self.flush_message();
@@ -52,6 +55,7 @@ impl WorkerAgent {
             Some(WorkerCommand::Moved(Some(target))) => {
                 self.open_steps() == 0
                     && !link.has_uncommitted_calls()
+                    && !link.pending.has_parked()
                     && !moves.must_delay_move(channels, requests, *target)
             }
             Some(command) => !incoming.must_wait(link, command, channels.routers.own_slot()),
@@ -63,6 +67,9 @@ impl WorkerAgent {
     pub(super) fn flush_message(&mut self) {
         let Self { link, channels, incoming, .. } = self;
         channels.flush_replies(link);
+        if link.park_calls() && incoming.frames.is_empty() {
+            link.waiting.finish_message(link.outgoing.handled());
+        }
         if incoming.frames.is_empty() && link.outage.has_message_failed() {
             link.outage.set_message_failed(false);
             channels.routers.set_failed(false);
@@ -71,45 +78,46 @@ impl WorkerAgent {
         }
     }
 
-    /// Gives the frame's change its number. A removal never fails: it waits for the quorum, or
-    /// ends the link, so that the worker repeats it.
+    /// Ends the link if the queue refuses a call that must not fail. The worker then resends it.
     fn run_call(&mut self, frame: WorkerFrame) {
         let is_removal = frame.command.as_ref().is_some_and(WorkerCommand::is_removal);
-        let (number, bytes) = (frame.call, frame.text.len());
-        if number == 0 && !is_removal {
-            self.run_frame(frame, false);
-            return;
-        }
-        let bytes = bytes + frame.attachments().iter().map(|it| it.len()).sum::<usize>();
-        let admission = self.run_frame(frame, is_removal);
-        let Self { link, channels, .. } = self;
-        match admission {
-            Some(Err(ErrorKind::QueueFull | ErrorKind::Draining)) if is_removal => {
-                link.end = Some(StreamEnd::RemovalRefused);
-                return;
-            }
-            Some(Ok(())) if is_removal && !link.outage.waits_for_quorum() => {
-                link.pending.give_up_last();
-                channels.fail_message(link);
-            }
-            _ => {}
-        }
-        if number != 0 {
-            link.session.note_run(number, bytes, admission == Some(Ok(())));
+        let (number, bytes) = (frame.call, frame.bytes());
+        let admission = self.run_frame(frame);
+        let must_resend = match admission {
+            Some(Err(ErrorKind::Draining)) => is_removal || number != 0,
+            Some(Err(ErrorKind::QueueFull)) => is_removal || self.link.queue().is_fenced(),
+            _ => false,
+        };
+        if must_resend {
+            self.link.end = Some(StreamEnd::CallRefused);
+        } else if number != 0 {
+            self.link.session.note_run(number, bytes, admission == Some(Ok(())));
         }
     }
 
-    fn run_frame(&mut self, frame: WorkerFrame, is_removal: bool) -> Admission {
+    fn run_frame(&mut self, frame: WorkerFrame) -> Admission {
         self.data.handle_frame(&mut self.link, &frame);
         if frame.command.as_ref().is_some_and(|command| !admit_packet(&mut self.link, command)) {
             return None;
         }
         let Self { link, channels, requests, listing, server_events, load, .. } = self;
         match frame.command {
+            Some(WorkerCommand::Gap) => return self.execution(frame.call).run_gap(),
+            Some(WorkerCommand::Merged) => return link.log_number(frame.call),
             Some(command) if (1..=link.hello.calls.sent).contains(&frame.call) => {
-                return self.execution(frame.call, is_removal).run_resent(command);
+                return self.execution(frame.call).run_resent(command);
             }
             Some(WorkerCommand::Reply(_, WorkerReply::Ack(_, UNWANTED_ACK))) => {}
+            Some(WorkerCommand::Reply(socket, WorkerReply::Ack(_, ack)))
+                if !link.outage.waits_for_quorum()
+                    && !link.waiting.take_independent(socket, ack)
+                    && link.pending.has_parked() =>
+            {
+                link.pending.park_ack(&mut link.waiting, socket, frame)
+            }
+            Some(WorkerCommand::NamedData(id, claim, text)) => {
+                write_named_data(link, id, claim, text)
+            }
             Some(WorkerCommand::Reply(socket, WorkerReply::Ack(answer, ack)))
                 if slot_of(socket) == channels.routers.own_slot() =>
             {
@@ -125,16 +133,14 @@ impl WorkerAgent {
             }
             Some(WorkerCommand::Reply(number, _)) => channels.handle_reply(link, number, frame),
             Some(WorkerCommand::Socket(number, action)) => {
-                return self
-                    .execution(frame.call, is_removal)
-                    .check_for_socket(number, action, frame.text);
+                return self.execution(frame.call).check_for_socket(number, action, frame.text);
             }
             Some(WorkerCommand::Selected(
                 selection,
                 SocketAction::Rooms { rooms, request: request @ 1.., .. },
             )) if rooms.is_empty() => confirm_earlier_changes(link, &selection.namespace, request),
             Some(WorkerCommand::Selected(selection, action)) => {
-                return self.execution(frame.call, is_removal).run_for_selection(selection, action);
+                return self.execution(frame.call).run_for_selection(selection, action);
             }
             Some(WorkerCommand::Fetch(selection, request, timeout)) => {
                 let confirmed = channels.confirm_replies(link);
@@ -153,7 +159,12 @@ impl WorkerAgent {
                 link.warn_of_hidden_namespace(&before);
                 channels.pass_to_all(link, frame)
             }
-            Some(WorkerCommand::Done(count)) => channels.pass_done(link, count),
+            // With a sequence number, the worker's next `welcome` shows whether the `done` has counted.
+            Some(WorkerCommand::Done(count)) => {
+                let admission = link.log_number(frame.call);
+                channels.pass_done(link, count);
+                return admission;
+            }
             Some(WorkerCommand::Drain) => {
                 listing.list_as_draining(link);
                 channels.pass_to_all(link, frame);
@@ -174,10 +185,7 @@ impl WorkerAgent {
             Some(WorkerCommand::Moved(target)) if target.is_none() || link.phase.stays() => {
                 self.handle_moved(target)
             }
-            Some(
-                WorkerCommand::Moved(_) | WorkerCommand::OfAgent(_) | WorkerCommand::Earlier(..),
-            )
-            | None => {
+            Some(WorkerCommand::Moved(_) | WorkerCommand::OfAgent(_)) | None => {
                 let start: String = frame.text.chars().take(QUOTED_CHARS).collect();
                 let problem = format!("unknown or invalid frame: {start}");
                 link.warn(Refused::Frame, code::INVALID_FRAME, &problem);
@@ -234,12 +242,19 @@ impl WorkerAgent {
                 }
                 link.warn_of_session(socket, error)
             }
-            (PendingStep::Action, Err(error)) => link.warn_of_action(Refused::Frame, error),
-            (step @ (PendingStep::DisconnectAll(_) | PendingStep::Disconnect(..)), Err(error)) => {
-                link.warn_of_removal(Refused::Frame, error);
-                if let PendingStep::Disconnect(socket, close) = step {
-                    disconnect_at_router(link, channels, socket, close);
-                }
+            (PendingStep::Action | PendingStep::DisconnectAll(_), Err(error)) => {
+                link.warn_of_action(Refused::Frame, error)
+            }
+            (
+                PendingStep::Disconnect(socket, close)
+                | PendingStep::DisconnectAtRouter(socket, close),
+                result,
+            ) => {
+                result.unwrap_or_else(|error| link.warn_of_action(Refused::Frame, error));
+                disconnect_at_router(link, channels, socket, close);
+            }
+            (PendingStep::ParkedAck(socket, ack), _) => {
+                channels.reply_for_worker(link, socket, *ack)
             }
             (PendingStep::Ack { socket, ack, answer }, Err(_)) => {
                 link.gateway.route(|router, _| router.send_ack(socket, ack, answer))

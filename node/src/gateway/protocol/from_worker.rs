@@ -146,8 +146,12 @@ pub(crate) enum WorkerCommand {
     Reply(u64, WorkerReply),
     Socket(SocketNumber, SocketAction),
     Selected(Selection, SocketAction),
-    /// A repeated call for a socket of an earlier link. The inner command has the socket 0.
-    Earlier(Box<EarlierSocket>, Box<Self>),
+    /// A `data` that names its socket by id and claim. A `data_unsaved` has no text.
+    NamedData(SocketId, Option<u64>, Option<ByteString>),
+    /// The worker has dropped calls at this place, because its buffer was full.
+    Gap,
+    /// Replaces a session write that the agent has merged into an earlier one.
+    Merged,
     /// With the number that the worker has given to this request. The protocol calls it `ask`.
     /// With the time that the application still waits, if it has a limit.
     Fetch(Selection, u64, Option<Duration>),
@@ -173,7 +177,7 @@ pub(crate) enum WorkerCommand {
 }
 
 impl WorkerCommand {
-    /// Whether this is a leave or a disconnect.
+    /// Whether this is a leave, a disconnect or a gap.
     pub(crate) fn is_removal(&self) -> bool {
         match self {
             Self::Socket(_, action) | Self::Selected(_, action) => {
@@ -182,18 +186,32 @@ impl WorkerCommand {
                     SocketAction::Rooms { joins: false, .. } | SocketAction::Disconnect { .. }
                 )
             }
-            Self::Earlier(_, command) => command.is_removal(),
+            Self::Gap => true,
             _ => false,
         }
     }
 }
 
-#[derive(Debug)]
-pub(crate) struct EarlierSocket {
-    pub(crate) namespace: String,
-    pub(crate) id: SocketId,
-    /// `None` without recovery.
-    pub(crate) claim: Option<u64>,
+/// `[ns, id, claim]`, which a worker sends in place of a socket's number that is no longer valid.
+struct SocketName(String, SocketId, Option<u64>);
+
+impl SocketName {
+    /// Turns a command for the socket 0 into one for this socket.
+    fn address(self, command: WorkerCommand) -> Option<WorkerCommand> {
+        let Self(namespace, id, claim) = self;
+        Some(match command {
+            WorkerCommand::Socket(_, action) => {
+                WorkerCommand::Selected(Selection::of_socket(namespace, id), action)
+            }
+            WorkerCommand::Reply(_, WorkerReply::Data(text)) => {
+                WorkerCommand::NamedData(id, claim, Some(text))
+            }
+            WorkerCommand::Reply(_, WorkerReply::DataUnsaved) => {
+                WorkerCommand::NamedData(id, claim, None)
+            }
+            _ => return None,
+        })
+    }
 }
 
 /// The frames that an agent adds to the replies of its worker, for the router of another node.
@@ -324,6 +342,15 @@ pub(crate) struct Selection {
     pub(crate) rooms: Vec<ByteString>,
     pub(crate) except: Vec<ByteString>,
     pub(crate) filter: Option<SessionFilter>,
+    /// The only room is the id of a socket, and selects no other member.
+    pub(crate) is_by_id: bool,
+}
+
+impl Selection {
+    pub(crate) fn of_socket(namespace: String, id: SocketId) -> Self {
+        let rooms = vec![id.as_str().into()];
+        Self { namespace, rooms, except: Vec::new(), filter: None, is_by_id: true }
+    }
 }
 
 impl AgentCommand {
@@ -342,6 +369,10 @@ impl WorkerFrame {
             format!(r#"["accept",{socket}]"#),
             WorkerCommand::Reply(socket, WorkerReply::Accept),
         )
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.text.len() + self.attachments().iter().map(Bytes::len).sum::<usize>()
     }
 
     pub(crate) fn attachments(&self) -> &[Bytes] {
@@ -375,10 +406,10 @@ pub(crate) fn parse_message(
         }
         let elements = Elements::of(frame);
         let attachments = &mut attachments;
-        let mut reader = CommandParser { message: text, elements, attachments, earlier: None };
+        let mut reader = CommandParser { message: text, elements, attachments, name: None };
         let mut command = reader.command();
-        if let Some(socket) = reader.earlier {
-            command = command.map(|command| WorkerCommand::Earlier(socket, command.into()));
+        if let Some(name) = reader.name {
+            command = command.and_then(|command| name.address(command));
         }
         Some(WorkerFrame { text: text.slice_ref(frame), command, call: std::mem::take(&mut call) })
     }))
@@ -388,7 +419,7 @@ struct CommandParser<'a> {
     message: &'a ByteString,
     elements: Elements<'a>,
     attachments: &'a mut std::vec::IntoIter<Bytes>,
-    earlier: Option<Box<EarlierSocket>>,
+    name: Option<Box<SocketName>>,
 }
 
 impl CommandParser<'_> {
@@ -458,6 +489,7 @@ impl CommandParser<'_> {
                 request: self.number()?,
             },
             "namespaces" => WorkerCommand::Namespaces(self.value()?),
+            "gap" => WorkerCommand::Gap,
             "drain" => WorkerCommand::Drain,
             "release" => WorkerCommand::Release,
             "moved" => {
@@ -543,8 +575,8 @@ impl CommandParser<'_> {
         let (namespace, id, claim): (String, &str, Option<&str>) =
             serde_json::from_str(element).ok()?;
         let claim = claim.map(str::parse).transpose().ok()?;
-        let socket = EarlierSocket { namespace, id: id.parse().ok()?, claim };
-        self.earlier = Some(socket.namespace.starts_with('/').then(|| socket.into())?);
+        let id = id.parse().ok().filter(|_| namespace.starts_with('/'))?;
+        self.name = Some(Box::new(SocketName(namespace, id, claim)));
         Some(SocketNumber(0))
     }
 
@@ -588,6 +620,7 @@ impl CommandParser<'_> {
             rooms: to_select(rooms?),
             except: to_select(except?),
             filter: None,
+            is_by_id: false,
         })
     }
 
@@ -645,16 +678,16 @@ mod tests {
     }
 
     #[test]
-    fn number_belongs_to_the_next_frame_and_a_repeated_call_names_its_socket() {
+    fn number_belongs_to_the_next_frame_and_a_name_selects_its_socket() {
         let id = SocketId::random();
         let text =
             format!(r#"[0,7,["leave",["/","{id}","9"],["a"]],["done",1],8,["join",["/"],[]]]"#);
         let frames = parse(&text, &[]).unwrap();
         assert_eq!(frames.iter().map(|frame| frame.call).collect::<Vec<_>>(), [7, 0, 8]);
-        let Some(command @ WorkerCommand::Earlier(socket, _)) = &frames[0].command else {
+        let Some(command @ WorkerCommand::Selected(to, _)) = &frames[0].command else {
             panic!("{frames:?}")
         };
-        assert_eq!((socket.id, socket.claim, command.is_removal()), (id, Some(9), true));
+        assert!(to.is_by_id && to.rooms == [id.as_str()] && command.is_removal());
         assert!(frames[2].command.is_none());
     }
 

@@ -14,7 +14,7 @@ mod to_worker;
 pub(super) use crate::server::room_names::{name_for_worker, names_for_worker};
 pub(super) use between_nodes::{ChannelId, Ends, Notice, NoticeContent, RecoveredSocket, TICK};
 pub(super) use from_worker::{
-    Abilities, AgentCommand, Backlog, CheckEmit, DropCause, DroppedEvent, EarlierSocket, Hello,
+    Abilities, AgentCommand, Backlog, CheckEmit, DropCause, DroppedEvent, Hello,
     LONGEST_CLOSE_DELAY, Selection, SocketAction, Verdict, WorkerCommand, WorkerFrame, WorkerReply,
     attachment_count, parse_message,
 };

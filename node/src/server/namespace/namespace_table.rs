@@ -170,6 +170,12 @@ impl Io {
         self.recovery_of(name, self.configured_delivery(name).unwrap_or_default(), None).is_some()
     }
 
+    /// The longest time after a disconnect in which the settings let a socket recover.
+    pub(crate) fn longest_recovery(&self) -> std::time::Duration {
+        let all = self.0.settings.recovery.values().chain(&self.0.settings.shared_recovery);
+        all.map(|recovery| recovery.max_age).max().unwrap_or_default()
+    }
+
     /// The recovery of a new namespace. `asked` is that of the application.
     fn recovery_of(
         &self,

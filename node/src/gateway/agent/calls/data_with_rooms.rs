@@ -10,14 +10,13 @@ use std::time::Duration;
 use bytestring::ByteString;
 use tokio::time::Instant;
 
-use super::last_changes::changeable;
 use crate::gateway::FastMap;
 use crate::gateway::agent::calls::pending_changes::PendingStep;
 use crate::gateway::agent::link::Link;
 use crate::gateway::protocol::{
     SocketAction, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply,
 };
-use crate::state::{Change, CopyData, SocketId, State};
+use crate::state::{Change, CopyData, NewData, SocketId, State};
 
 /// After this time, the client's node has written the data.
 const KEEP: Duration = Duration::from_secs(2);
@@ -51,7 +50,7 @@ impl DataWithRooms {
             {
                 let Some(write) = self.take_write(link, *number) else { return };
                 let change = Change::CopyData(Box::new(write));
-                let receipt = link.cluster.raft().proposals().persist(change, link.as_reply());
+                let receipt = link.cluster.raft().proposals().persist(change, link.as_call(0));
                 link.pending.push_action(receipt.into(), PendingStep::Action, None);
             }
             _ => self.note_frame(link, frame),
@@ -89,7 +88,7 @@ impl DataWithRooms {
                     .cluster
                     .raft()
                     .proposals()
-                    .persist_without_receipt(change, link.as_reply());
+                    .persist_without_receipt(change, link.as_call(0));
             }
         }
         self.entry += 1;
@@ -111,6 +110,20 @@ impl DataWithRooms {
     }
 }
 
+/// Writes a `data` that names its socket. The state ignores it after a newer claim.
+pub(crate) fn write_named_data(
+    link: &Link,
+    socket: SocketId,
+    claim: Option<u64>,
+    text: Option<ByteString>,
+) {
+    let Some(claim) = claim else { return };
+    let text = text.filter(|text| text.len() <= link.gateway.config.max_data_bytes);
+    let data = text.map_or(NewData::Dropped, NewData::Last);
+    let write = Change::CopyData(CopyData { socket, claim, data, read_at: None }.into());
+    let _ = link.cluster.raft().proposals().persist_without_receipt(write, link.as_call(0));
+}
+
 /// The id and the claim of a socket whose data is copied. The data of a new socket is in the entry
 /// of its connect.
 fn copied_socket(link: &Link, number: SocketNumber) -> Option<(SocketId, u64)> {
@@ -119,7 +132,9 @@ fn copied_socket(link: &Link, number: SocketNumber) -> Option<(SocketId, u64)> {
             .copy_claim
             .filter(|_| socket.phase().is_connected())
             .map(|claim| (socket.id, claim)),
-        None => changeable(link, number).map(|socket| (socket.id, socket.claim)),
+        None => {
+            link.sockets.ended(number, &link.outgoing).and_then(|it| Some((it.id(), it.claim?)))
+        }
     }
 }
 

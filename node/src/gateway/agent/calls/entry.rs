@@ -1,8 +1,10 @@
 //! Says how an agent's changes enter the log: together, persistently, and under the worker's link.
 
+use super::pending_changes::PendingStep;
 use crate::gateway::agent::link::Link;
 use crate::raft::{Persistence, ProposalQueue};
 use crate::server::ErrorKind;
+use crate::state::{Calls, Change};
 
 /// Whether the queue has accepted the change of a call. `None` if the call has proposed nothing.
 pub(crate) type Admission = Option<Result<(), ErrorKind>>;
@@ -30,9 +32,19 @@ impl Link {
     }
 
     /// For the call with this sequence number, or with 0 for one that the worker does not resend.
-    /// A removal waits for the quorum without a limit.
-    pub(crate) fn as_call(&self, call: u64, is_removal: bool) -> Persistence {
-        let reply = self.as_reply();
-        Persistence { call, passes_fence: reply.passes_fence || is_removal, ..reply }
+    pub(crate) fn as_call(&self, call: u64) -> Persistence {
+        Persistence { call, passes_fence: true, ..self.as_reply() }
+    }
+
+    /// Lets the state record the sequence number of a frame that has no change of its own. Later
+    /// replies count only if the state has done so.
+    pub(crate) fn log_number(&mut self, last: u64) -> Admission {
+        let link = self.session.link.filter(|_| last != 0)?;
+        let persistence = Persistence { passes_fence: true, ..self.as_agent() };
+        let change = Change::Calls(Calls { link, last, count: 0 });
+        let receipt = self.cluster.raft().proposals().persist(change, persistence);
+        let admission = receipt.admission();
+        self.pending.push_action(receipt.into(), PendingStep::Action, None);
+        admission
     }
 }

@@ -8,9 +8,9 @@ use bytestring::ByteString;
 use tokio::time::Instant;
 use tracing::warn;
 
+use super::data_with_rooms::write_named_data;
 use super::entry::Admission;
 use super::incoming::{call_of, has_logged_packet_for, has_logged_packet_in};
-use super::last_changes::{changeable, is_detached_here};
 use super::order::{self, Fact, Route};
 use super::pending_changes::{AckRequest, ActionTarget, PendingStep, RoomChange};
 use super::used_namespace::UsedNamespace;
@@ -20,15 +20,14 @@ use crate::gateway::agent::link::Link;
 use crate::gateway::agent::routers::channels::Channels;
 use crate::gateway::agent::warnings::{Refused, code};
 use crate::gateway::protocol::{
-    EarlierSocket, Selection, SocketAction, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply,
-    name_for_worker,
+    Selection, SocketAction, SocketNumber, WorkerCommand, WorkerFrame, name_for_worker,
 };
 use crate::gateway::room_limits::{exceeded_limit, log_disconnect};
 use crate::metrics::DROPS_VOLATILE;
 use crate::raft::Persistence;
 use crate::server::{Agreed, ErrorKind, IntoRooms as _, without_duplicates};
 use crate::state::{
-    CallKey, Change, CopyData, GUESTS_PREFIX, NewData, RoomAction, SessionFilter, SocketId, Target,
+    CallKey, Change, GUESTS_PREFIX, ReconnectMode, RoomAction, SessionFilter, SocketId, Target,
 };
 
 /// The time between two warnings about the type of a session filter.
@@ -83,8 +82,10 @@ impl CallHistory {
         link: &mut Link,
         selection: Selection,
     ) -> (Target, Arc<UsedNamespace>) {
-        let Selection { namespace, rooms, except, filter } = selection;
-        let mut target = Target { rooms: rooms.into(), ..Target::default() };
+        let Selection { namespace, rooms, except, filter, is_by_id } = selection;
+        let rooms = rooms.into();
+        let mut target =
+            if is_by_id { Target::by_id(rooms) } else { Target { rooms, ..Target::default() } };
         target.exclude(except);
         if let Some(filter) = filter {
             self.warn_of_wrong_type(link, &filter);
@@ -113,28 +114,26 @@ impl Execution<'_> {
         text: ByteString,
     ) -> Admission {
         let link = &mut *self.link;
-        let namespace = link.sockets.get(number).map(|socket| &socket.namespace);
-        let namespace = namespace.or_else(|| Some(&changeable(link, number)?.namespace));
-        match (&mut action, namespace) {
+        let Some(socket) = link.sockets.get(number) else {
+            return self.run_for_ended(number, action);
+        };
+        match &mut action {
             // The agent keeps the names of a socket's rooms, too.
-            (SocketAction::Rooms { rooms, joins, request }, Some(namespace)) => {
-                let adapter = &namespace.adapter;
-                let socket = link.sockets.get(number);
+            SocketAction::Rooms { rooms, joins, request } => {
+                let adapter = &socket.namespace.adapter;
                 let error = if *joins && !adapter.admits_room_names(rooms) {
                     Some(ErrorKind::RoomNameTooLong)
                 } else {
                     // Otherwise, this node would index all these rooms until the cluster refuses.
-                    let is_full = *joins && socket.is_some_and(|it| it.rooms.is_too_many(rooms));
-                    is_full.then_some(ErrorKind::TooManyRooms)
+                    (*joins && socket.rooms.is_too_many(rooms)).then_some(ErrorKind::TooManyRooms)
                 };
                 if let Some(error) = error
                     && let Some(limit) = exceeded_limit(adapter, error)
                 {
-                    let socket = socket.map(|it| (it.id, it.phase().is_connected()));
+                    let (id, is_connected) = (socket.id, socket.phase().is_connected());
                     link.warn_of_join_limit(*request, error, &limit);
                     link.pending.order.fail_rooms(error, *request != 0);
                     link.outgoing.end_request(*request, false);
-                    let (id, is_connected) = socket?;
                     if !is_connected {
                         // The join fails at the router too, which then rejects the client.
                         return self.pass_to_router(number, action, text);
@@ -142,9 +141,9 @@ impl Execution<'_> {
                     log_disconnect(id, &limit);
                     return self.run_for_socket(number, SocketAction::Disconnect { close: false });
                 }
-                rooms.retain(|room| namespace.adapter.may_have_members(room));
+                rooms.retain(|room| adapter.may_have_members(room));
             }
-            (SocketAction::SetSession(edit), _)
+            SocketAction::SetSession(edit)
                 if edit.set_text().len() > link.gateway.io.max_session_bytes() =>
             {
                 link.warn_of_session(number, ErrorKind::SessionTooLarge);
@@ -214,33 +213,56 @@ impl Execution<'_> {
         self.run(namespace, Recipients::Socket(number, id), action)
     }
 
-    /// Only joins and leaves take effect: see `last_changes.rs`.
-    fn run_for_ended(&mut self, number: SocketNumber, mut action: SocketAction) -> Admission {
-        let (Some(socket), SocketAction::Rooms { rooms, request, .. }) =
-            (changeable(self.link, number), &mut action)
-        else {
-            return self.skip(action.request(), false);
-        };
-        let (id, namespace) = (socket.id, socket.namespace.clone());
-        rooms.retain(|room| name_for_worker(room) != id.as_str());
-        if rooms.is_empty() {
-            return self.skip(*request, true);
+    /// The worker may not know yet that the socket's number is invalid. If so, the call goes by id.
+    fn run_for_ended(&mut self, number: SocketNumber, action: SocketAction) -> Admission {
+        let wants_ack = matches!(action, SocketAction::Emit { request: 1.., .. });
+        let ended = self.link.sockets.ended(number, &self.link.outgoing).filter(|_| !wants_ack);
+        match ended.map(|it| Selection::of_socket(it.namespace.clone(), it.id())) {
+            Some(selection) => self.run_for_selection(selection, action),
+            None => self.skip(action.request(), false),
         }
-        self.run(namespace, Recipients::Socket(number, id), action)
     }
 
     pub(crate) fn run_for_selection(
         &mut self,
         selection: Selection,
-        action: SocketAction,
+        mut action: SocketAction,
     ) -> Admission {
         let (mut target, namespace) = self.history.select(self.link, selection);
-        match &action {
+        match &mut action {
             SocketAction::Emit { own_sockets: true, .. } => target.restrict_to_worker(self.link.id),
+            SocketAction::Rooms { rooms, request, .. } if target.is_by_id() => {
+                rooms.retain(|room| name_for_worker(room) != &*target.rooms[0]);
+                if rooms.is_empty() {
+                    return self.skip(*request, true);
+                }
+            }
             SocketAction::Rooms { rooms, joins: false, .. } => target = target.leaving(rooms),
             _ => {}
         }
         self.run(namespace, Recipients::Selection(target), action)
+    }
+
+    /// Any client may have missed the calls that the worker has dropped, so each gets a new socket.
+    pub(crate) fn run_gap(&mut self) -> Admission {
+        let link = &mut *self.link;
+        warn!(
+            worker = link.hello.name,
+            "a worker has dropped calls, so all clients must reconnect"
+        );
+        let mut namespaces: Vec<_> = link.cluster.view().namespaces().cloned().collect();
+        let mut admission = None;
+        while let Some(namespace) = namespaces.pop().filter(|_| !matches!(admission, Some(Err(_))))
+        {
+            let (target, mode) = (Target::default().into(), ReconnectMode::NewSocket);
+            // The call counts as applied only with its last change.
+            let call = if namespaces.is_empty() { self.persistence.call } else { 0 };
+            let change = Change::ReconnectMatching { namespace, target, mode };
+            let receipt = link.cluster.raft().proposals().persist(change, link.as_call(call));
+            admission = receipt.admission();
+            self.channels.track_action(link, receipt.into(), PendingStep::Action, None);
+        }
+        admission
     }
 
     /// Carries out or skips a call that the worker has sent on an earlier link, too.
@@ -253,20 +275,10 @@ impl Execution<'_> {
                     return self.run_for_selection(selection, action);
                 }
             }
-            WorkerCommand::Earlier(socket, command) => match *command {
-                WorkerCommand::Socket(_, mut action) => {
-                    if self.prepare_resent(&socket.namespace, &mut action, is_outdated) {
-                        return self.run_for_earlier(&socket, action);
-                    }
-                }
-                WorkerCommand::Reply(_, WorkerReply::Data(text)) if !is_outdated => {
-                    copy_data(self.link, &socket, Some(text));
-                }
-                WorkerCommand::Reply(_, WorkerReply::DataUnsaved) => {
-                    copy_data(self.link, &socket, None)
-                }
-                _ => {}
-            },
+            WorkerCommand::NamedData(_, _, Some(_)) if is_outdated => {}
+            WorkerCommand::NamedData(id, claim, text) => {
+                write_named_data(self.link, id, claim, text)
+            }
             _ => {
                 let problem = "a repeated call must have a target, or [ns, id, claim] for a socket";
                 self.link.warn(Refused::Frame, code::INVALID_FRAME, problem);
@@ -309,27 +321,6 @@ impl Execution<'_> {
         is_repeated && !is_outdated
     }
 
-    fn run_for_earlier(&mut self, socket: &EarlierSocket, mut action: SocketAction) -> Admission {
-        let namespace = self.link.gateway.use_namespace(&socket.namespace);
-        let adapter = &namespace.adapter;
-        let newest =
-            self.link.cluster.raft().read_state(|it| it.newest_claim(adapter.name(), socket.id));
-        let is_recovered = newest.is_some() && newest != socket.claim;
-        if let SocketAction::Rooms { rooms, .. } = &mut action {
-            rooms.retain(|it| name_for_worker(it) != socket.id.as_str());
-            rooms.retain(|it| adapter.may_have_members(it));
-        }
-        match action {
-            SocketAction::Rooms { joins: true, .. } | SocketAction::SetSession(_)
-                if is_recovered =>
-            {
-                None
-            }
-            SocketAction::Rooms { ref rooms, .. } if rooms.is_empty() => None,
-            action => self.run(namespace, Recipients::Socket(NO_SOCKET, socket.id), action),
-        }
-    }
-
     /// Ends the request of a call that changes nothing.
     fn skip(&mut self, request: u64, is_complete: bool) -> Admission {
         self.link.outgoing.end_request(request, is_complete);
@@ -358,15 +349,13 @@ impl Execution<'_> {
                 !self.history.volatile.admits(&link.pending.order, Instant::now())
             }
             (Fact::RemovalWaits, Recipients::Selection(target)) => {
-                link.pending.removals.affect(adapter.name(), &target.rooms)
+                link.waiting.has_removal_for(adapter.name(), &target.rooms)
             }
             (Fact::ManySockets, Recipients::Selection(target)) => {
                 link.cluster.needs_slices(adapter.name(), target)
             }
             (Fact::OwnSocket, Recipients::Socket(number, _)) => {
                 number.slot() == self.channels.routers.own_slot()
-                    && link.sockets.get(*number).is_some()
-                    && !is_detached_here(link, *number)
             }
             // A packet for a socket's id goes only to the node of that socket.
             (Fact::RoomsAreDirect, _) => {
@@ -511,15 +500,4 @@ impl Execution<'_> {
         }
         admission
     }
-}
-
-/// Applications keep the name of a room in `data`, so a repeated join needs its data. The state
-/// ignores it after a newer claim.
-fn copy_data(link: &Link, socket: &EarlierSocket, text: Option<ByteString>) {
-    let Some(claim) = socket.claim else { return };
-    let text = text.filter(|text| text.len() <= link.gateway.config.max_data_bytes);
-    let data = text.map_or(NewData::Dropped, NewData::Last);
-    let write = Change::CopyData(CopyData { socket: socket.id, claim, data, read_at: None }.into());
-    // Like the other writes of an agent: see `data_with_rooms.rs`.
-    let _ = link.cluster.raft().proposals().persist_without_receipt(write, link.as_reply());
 }

@@ -40,6 +40,7 @@ impl Incoming {
             WorkerCommand::Reply(number, WorkerReply::CheckEmit(_)) => {
                 (Call::CheckEmit, Some(SocketNumber(*number)), None)
             }
+            WorkerCommand::Gap => (Call::Disconnect, None, None),
             WorkerCommand::Release | WorkerCommand::Reply(_, WorkerReply::Close { .. }) => {
                 (Call::Close, None, None)
             }
@@ -47,6 +48,7 @@ impl Incoming {
         };
         order::must_wait(call, |fact| match (fact, socket, selection) {
             (Fact::StepPending, ..) => !link.pending.is_empty(),
+            (Fact::SlicedCallPending, ..) => self.has_sliced_call(link),
             (Fact::ChangePending, ..) => link.pending.order.awaits(Mark::BeforeDirect),
             (Fact::PacketPending, Some(number), _) => has_logged_packet_for(link, number),
             (Fact::PacketPending, _, Some(it)) => {
@@ -67,9 +69,13 @@ impl Incoming {
         })
     }
 
-    /// Whether all frames wait for a sliced call.
+    /// Whether all frames wait for a sliced call. Without a quorum, only further calls do.
     pub(crate) fn is_held(&self, link: &Link) -> bool {
-        (link.pending.has_sliced_call() || self.follows_sliced_call) && can_overtake(link)
+        self.has_sliced_call(link) && link.outage.waits_for_quorum()
+    }
+
+    fn has_sliced_call(&self, link: &Link) -> bool {
+        link.pending.has_sliced_call() || self.follows_sliced_call
     }
 
     /// The link must be listed, so that the state of this node has all calls of the earlier ones.
@@ -78,11 +84,6 @@ impl Incoming {
         self.follows_sliced_call =
             link.cluster.raft().read_state(|state| state.running_call_with(key).is_some());
     }
-}
-
-/// Without a quorum, later changes fail, and so overtake nothing. Acks must go on then.
-fn can_overtake(link: &Link) -> bool {
-    link.outage.waits_for_quorum() || !link.cluster.raft().proposals().is_fenced()
 }
 
 pub(crate) fn call_of(action: &SocketAction) -> Call {

@@ -32,7 +32,9 @@ pub(crate) enum Fact {
     PacketPending,
     /// The call is for one socket and part of a long message, and many changes are pending.
     LongMessage,
-    /// The agent has stopped waiting for the quorum: see `cores/outage.rs`.
+    /// An earlier call for many sockets has not finished its last slice.
+    SlicedCallPending,
+    /// The quorum has been lost for so long that replies go on without it: see `cores/outage.rs`.
     NoQuorum,
     /// A leave or a disconnect for the target's rooms waits for the quorum.
     RemovalWaits,
@@ -61,11 +63,13 @@ pub(crate) enum Route {
     Fail,
 }
 
-/// Whether the call, and all frames behind it, must wait for pending changes. Only a call that
-/// bypasses the log could overtake them.
+/// Whether the call, and all frames behind it, must wait for pending changes. A call could
+/// overtake them if it bypasses the log, or if they are applied in slices.
 #[inline]
 pub(crate) fn must_wait(call: Call, holds: impl Fn(Fact) -> bool) -> bool {
     match call {
+        Call::Close => holds(Fact::StepPending),
+        _ if holds(Fact::SlicedCallPending) => true,
         Call::Emit(flags) => {
             (flags.direct && holds(Fact::PacketPending))
                 || (holds(Fact::ChangePending) && (flags.direct || holds(Fact::DirectNamespace)))
@@ -73,7 +77,6 @@ pub(crate) fn must_wait(call: Call, holds: impl Fn(Fact) -> bool) -> bool {
         Call::Rooms | Call::Disconnect => holds(Fact::LongMessage),
         Call::SessionWrite => false,
         Call::CheckEmit => holds(Fact::OwnSocket) && holds(Fact::PacketPending),
-        Call::Close => holds(Fact::StepPending),
     }
 }
 
@@ -125,6 +128,7 @@ mod tests {
         (EMIT, &[], Some(Log)),
         (EMIT, &[OwnSocket, ChangePending, PacketPending, LongMessage], Some(Log)),
         (EMIT, &[NoQuorum, RemovalWaits], Some(Log)),
+        (EMIT, &[NoQuorum, SlicedCallPending], WAITS),
         (EMIT, &[DirectNamespace, PacketPending], Some(Direct)),
         (EMIT, &[DirectNamespace, ChangePending], WAITS),
         (EMIT, &[DirectNamespace, NoQuorum], Some(Direct)),
@@ -144,6 +148,7 @@ mod tests {
         (VOLATILE, &[DirectNamespace, ChangePending], WAITS),
         (Call::Rooms, &[DirectNamespace, ChangePending, PacketPending], Some(Log)),
         (Call::Rooms, &[NoQuorum], Some(Log)),
+        (Call::Rooms, &[NoQuorum, SlicedCallPending], WAITS),
         (Call::Rooms, &[ManySockets], Some(LogInSlices)),
         (Call::Rooms, &[LongMessage], WAITS),
         (Call::Rooms, &[OwnSocket], Some(LogOwnRooms { holds_replies: true })),
@@ -156,7 +161,7 @@ mod tests {
         (Call::SessionWrite, &[NoQuorum], Some(Log)),
         (Call::CheckEmit, &[PacketPending], Some(Direct)),
         (Call::CheckEmit, &[OwnSocket, PacketPending], WAITS),
-        (Call::Close, &[NoQuorum], Some(Direct)),
+        (Call::Close, &[NoQuorum, SlicedCallPending], Some(Direct)),
         (Call::Close, &[StepPending], WAITS),
     ];
 

@@ -59,7 +59,6 @@ fn packet_of(command: &WorkerCommand) -> Option<OutgoingPacket<'_>> {
             Some(OutgoingPacket::Event { payload: &emit.event, request: emit.request })
         }
         WorkerCommand::Reply(_, WorkerReply::Ack(answer, _)) => Some(OutgoingPacket::Ack(answer)),
-        WorkerCommand::Earlier(_, command) => packet_of(command),
         _ => None,
     }
 }
@@ -72,7 +71,6 @@ fn has_recovery(link: &Link, command: &WorkerCommand) -> bool {
         WorkerCommand::Socket(number, _) => of_socket(*number),
         WorkerCommand::Reply(number, _) => of_socket(SocketNumber(*number)),
         WorkerCommand::Selected(selection, _) => link.gateway.io.has_recovery(&selection.namespace),
-        WorkerCommand::Earlier(socket, _) => link.gateway.io.has_recovery(&socket.namespace),
         _ => false,
     }
 }

@@ -1,6 +1,7 @@
 //! Tracks the changes that an agent has proposed, and holds the steps that must come after them.
 
 use std::collections::VecDeque;
+use std::mem::{replace, take};
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -9,11 +10,12 @@ use bytestring::ByteString;
 use tokio::sync::oneshot;
 
 use super::used_namespace::UsedNamespace;
-use super::waiting_removals::WaitingRemovals;
 use crate::adapter::AnswersFuture;
 use crate::gateway::Gateway;
 use crate::gateway::agent::cores::action_order::{ActionOrder, Mark, StepNumber};
+use crate::gateway::agent::cores::waiting_calls::WaitingCalls;
 use crate::gateway::protocol::{RouterSlot, Selection, SocketNumber, WorkerCommand, WorkerFrame};
+use crate::metrics::worker_metrics::ACKS_WITHHELD;
 use crate::protocol::socketio::Payload;
 use crate::server::{Agreed, ErrorKind};
 use crate::state::{Namespace, Rooms, Target};
@@ -32,6 +34,8 @@ pub(crate) enum PendingStep {
     Barrier { request: u64, namespace: Arc<UsedNamespace>, after: StepNumber },
     /// An action that ends one socket, and its connection too if the flag is set.
     Disconnect(SocketNumber, bool),
+    /// Such an action waits for the quorum, so the socket's own node must end the socket.
+    DisconnectAtRouter(SocketNumber, bool),
     /// An action that ends the sockets of a selection in this namespace.
     DisconnectAll(Namespace),
     /// An action that changes a session.
@@ -45,6 +49,8 @@ pub(crate) enum PendingStep {
     /// An ack for a client of this node that was proposed to the log. If the queue has refused it,
     /// the agent sends the ack directly.
     Ack { socket: SocketNumber, ack: u64, answer: Payload },
+    /// An ack for the socket with this number, which has waited for the quorum.
+    ParkedAck(u64, Box<WorkerFrame>),
     /// A `data`, `done` or `watch_outbox` for the router of this node.
     OwnReply(Box<WorkerCommand>),
     /// Tells the router of this node that actions before this step have failed.
@@ -100,7 +106,7 @@ pub(crate) type Confirmation = oneshot::Receiver<()>;
 #[derive(Debug)]
 pub(crate) enum StepOutcome {
     Done,
-    /// The change was invalid, the queue has refused it, or the agent waits no longer.
+    /// The change was invalid, or the queue has refused it.
     Failed(ErrorKind),
     /// The incarnation of the node has ended, or the worker has another link. If `is_certain`, the
     /// change was not committed.
@@ -126,7 +132,7 @@ enum BufferedAcks {
 impl BufferedAcks {
     fn release(&mut self, gateway: &Gateway, is_committed: bool) {
         let outcome = if is_committed { Self::Committed } else { Self::Lost };
-        if let Self::Waiting(acks) = std::mem::replace(self, outcome)
+        if let Self::Waiting(acks) = replace(self, outcome)
             && is_committed
         {
             gateway.route(|router, _| {
@@ -146,10 +152,13 @@ struct LastPacket {
 pub(crate) struct PendingChanges {
     steps: VecDeque<Step>,
     last_packet: Option<LastPacket>,
-    /// Alive until the sliced call of the worker has ended, also after `give_up`.
+    /// Alive until the sliced call of the worker has ended, also while it is parked.
     sliced_call: Weak<()>,
     pub(crate) order: ActionOrder,
-    pub(crate) removals: WaitingRemovals,
+    /// The steps that wait for a lost quorum outside of `steps`, so that later ones can pass.
+    parked: Vec<Step>,
+    /// The last step that `park` has seen.
+    parked_until: StepNumber,
 }
 
 impl PendingChanges {
@@ -176,8 +185,7 @@ impl PendingChanges {
 
     /// Notes an action that later changes could overtake, because it has slices.
     pub(crate) fn begin_sliced_call(&mut self, action: Agreed) -> Agreed {
-        // Without a quorum, the worker goes on while its earlier call still runs.
-        let running = self.sliced_call.upgrade().unwrap_or_default();
+        let running = Arc::default();
         self.sliced_call = Arc::downgrade(&running);
         action.inspect(move |_| drop(running))
     }
@@ -218,34 +226,58 @@ impl PendingChanges {
         }
     }
 
-    /// Stops waiting for the cluster: all pending changes count as failed, although they may still
-    /// be committed. Acks that wait in the log are sent only then.
-    pub(crate) fn give_up(&mut self) {
-        self.give_up_from(0);
-    }
-
-    pub(crate) fn give_up_last(&mut self) {
-        self.give_up_from(self.steps.len().saturating_sub(1));
-    }
-
-    fn give_up_from(&mut self, first: usize) {
+    /// Sets the steps aside whose changes wait for the quorum. These changes stay in the queue, and
+    /// replies for other nodes go directly.
+    pub(crate) fn park(&mut self, waiting: &mut WaitingCalls) {
         self.last_packet = None;
-        let error = if self.has_sliced_call() { ErrorKind::Timeout } else { ErrorKind::NoQuorum };
-        for step in self.steps.range_mut(first..) {
-            let was_accepted = std::mem::take(&mut step.is_accepted);
-            if matches!(step.step, PendingStep::Ack { .. }) {
-                (step.change, step.step) = (None, PendingStep::Action);
-            } else if let Some(change) = step.change.take() {
-                let error = if was_accepted { error } else { ErrorKind::NoQuorum };
-                step.change = Some(Agreed::refused(error));
-                match &step.step {
-                    PendingStep::Rooms(it) if !it.left.is_empty() => {
-                        self.removals.add(it.namespace.adapter.name(), &it.left, change);
-                    }
-                    PendingStep::DisconnectAll(name) => self.removals.add(name, &[], change),
-                    _ => {}
+        let seen = replace(&mut self.parked_until, self.order.last());
+        for step in self.steps.range_mut(seen.saturating_sub(self.order.finished()) as usize..) {
+            let mut substitute = PendingStep::Action;
+            match &step.step {
+                PendingStep::Barrier { .. } if !self.parked.is_empty() => {}
+                _ if !step.is_accepted => continue,
+                PendingStep::Replies { .. } => {
+                    step.is_accepted = false;
+                    step.change = Some(Agreed::refused(ErrorKind::NoQuorum));
+                    continue;
                 }
+                PendingStep::Rooms(it) if !it.left.is_empty() => {
+                    waiting.note_removal(it.namespace.adapter.name(), &it.left);
+                }
+                PendingStep::DisconnectAll(namespace) => waiting.note_removal(namespace, &[]),
+                &PendingStep::Disconnect(socket, close) => {
+                    substitute = PendingStep::DisconnectAtRouter(socket, close);
+                }
+                _ => {}
             }
+            waiting.note_call();
+            self.parked
+                .push(replace(step, Step { change: None, is_accepted: false, step: substitute }));
+        }
+    }
+
+    /// Lets an ack wait behind the parked steps.
+    pub(crate) fn park_ack(&mut self, waiting: &mut WaitingCalls, socket: u64, ack: WorkerFrame) {
+        if !waiting.admit_ack(ack.bytes()) {
+            return ACKS_WITHHELD.add(1);
+        }
+        let step = PendingStep::ParkedAck(socket, Box::new(ack));
+        self.parked.push(Step { change: None, is_accepted: false, step });
+    }
+
+    pub(crate) fn has_parked(&self) -> bool {
+        !self.parked.is_empty()
+    }
+
+    /// Called when the quorum is back. All later frames then wait for the parked steps again.
+    pub(crate) fn unpark(&mut self) {
+        self.last_packet = None;
+        for step in take(&mut self.parked) {
+            self.steps.push_back(step);
+            self.order.push();
+            [Mark::Action, Mark::RoomChange, Mark::BeforeDirect]
+                .into_iter()
+                .for_each(|it| self.order.mark(it));
         }
     }
 
@@ -287,6 +319,24 @@ mod tests {
 
     use super::*;
     use crate::raft::Receipt;
+
+    #[test]
+    fn later_step_passes_a_parked_one_which_still_gets_its_outcome() {
+        let context = &mut Context::from_waker(Waker::noop());
+        let (mut pending, (waiter, receipt)) = (PendingChanges::default(), Receipt::pending());
+        pending.push_action(receipt.into(), PendingStep::Volatile, None);
+        pending.push(None, PendingStep::Failure);
+        pending.park(&mut WaitingCalls::default());
+        while pending.poll_next(context).is_ready() {}
+        assert!(pending.is_empty() && pending.has_parked());
+        pending.unpark();
+        assert!(pending.poll_next(context).is_pending() && pending.order.awaits(Mark::Action));
+        waiter.resolve(Ok(crate::state::Outcome::Applied));
+        assert!(matches!(
+            pending.poll_next(context),
+            Poll::Ready((PendingStep::Volatile, StepOutcome::Done))
+        ));
+    }
 
     #[test]
     fn step_waits_for_all_earlier_changes_even_if_they_fail() {

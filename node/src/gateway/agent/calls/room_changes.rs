@@ -66,7 +66,7 @@ pub(crate) fn finish_rooms(
                 undo_join(link, &change);
                 report_failed_join(link, &change, error);
             } else {
-                link.warn_of_removal(Refused::Request(request), error);
+                link.warn_of_action(Refused::Request(request), error);
             }
             link.outgoing.end_request(request, false);
         }
@@ -123,7 +123,7 @@ fn check_socket(link: &Link, target: ActionTarget) -> Result<(), ErrorKind> {
 }
 
 /// Tells the worker which of their rooms its sockets really have, after a join has failed. This adds
-/// no room, because a leave may still wait for the quorum.
+/// no room, because a later leave may be pending.
 fn undo_join(link: &mut Link, change: &RoomChange) {
     let adapter = &change.namespace.adapter;
     let state = adapter.view();

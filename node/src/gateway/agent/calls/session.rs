@@ -10,7 +10,7 @@ use crate::gateway::agent::link::worker_stream::StreamEnd;
 use crate::gateway::placement::hash_of;
 #[cfg(feature = "planted-bugs")]
 use crate::gateway::planted::GatewayBug;
-use crate::state::{Caller, CallerLink, CallerUp, Calls, Change};
+use crate::state::{Caller, CallerLink, CallerUp, Calls, Change, Incarnation};
 
 /// The worker gets `settled` with each tick, and after calls of this size. One frame for each commit
 /// would double the messages of the link.
@@ -31,6 +31,8 @@ pub(crate) struct ClientSession {
     pub(crate) outdated: u64,
     /// This node is the whole cluster, and has restarted since the worker's last link.
     pub(crate) follows_restart: bool,
+    /// The incarnation of the node that had the worker's last link.
+    previous_node: Option<Incarnation>,
 }
 
 impl ClientSession {
@@ -42,6 +44,11 @@ impl ClientSession {
         if is_queued {
             self.last_queued = number;
         }
+    }
+
+    /// Only a `settled` tells the worker that its node has a lease again.
+    pub(crate) fn note_fence(&mut self) {
+        self.told = None;
     }
 
     pub(crate) fn is_due(&self) -> bool {
@@ -58,6 +65,7 @@ impl Link {
         let holder = self.gateway.config.placement.is_some().then(|| self.holder_name());
         let up = CallerUp { link, agent: self.id, sent: hello.sent, holder };
         let previous = raft.read_state(|state| state.caller(link.process));
+        self.session.previous_node = previous.map(|row| row.incarnation);
         self.session.follows_restart = raft.is_single_node()
             && previous.is_some_and(|row| row.incarnation != self.outage.incarnation());
         let change = Change::CallerUp(up.into());
@@ -88,6 +96,13 @@ impl Link {
         Ok(applied)
     }
 
+    /// Whether the node of the last link can still pass its clients' events to another worker.
+    pub(crate) fn is_previous_node_alive(&self) -> bool {
+        let peers = self.cluster.heard_peers().into_iter().filter(|(_, is_heard)| *is_heard);
+        let mut alive = peers.map(|(peer, _)| peer.incarnation).chain([self.outage.incarnation()]);
+        alive.any(|it| Some(it) == self.session.previous_node)
+    }
+
     fn caller(&self) -> Option<Caller> {
         let link = self.session.link?;
         self.cluster.raft().read_state(|state| state.caller(link.process))
@@ -98,7 +113,7 @@ impl Link {
         self.caller().zip(self.session.link).is_some_and(|(row, link)| row.link > link.number)
     }
 
-    /// True even if the agent has stopped waiting for these calls.
+    /// Includes the calls that wait for a lost quorum.
     pub(crate) fn has_uncommitted_calls(&self) -> bool {
         self.caller().is_some_and(|row| row.applied < self.session.last_queued)
     }
@@ -107,7 +122,8 @@ impl Link {
     /// calls that have failed, and repeats them if the others have declared this node dead.
     pub(crate) fn settle_calls(&mut self) {
         // The lease is read first, because a new one may belong to the next incarnation.
-        if self.cluster.raft().proposals().is_fenced() || self.has_node_ended() {
+        let raft = self.cluster.raft();
+        if raft.proposals().is_fenced() || raft.lease_left().is_zero() || self.has_node_ended() {
             return;
         }
         let settled = match self.caller() {

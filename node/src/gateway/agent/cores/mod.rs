@@ -16,3 +16,4 @@ pub(super) mod router_channel;
 pub(super) mod routers;
 pub(super) mod sockets;
 pub(super) mod volatile_order;
+pub(super) mod waiting_calls;

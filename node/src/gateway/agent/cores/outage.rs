@@ -6,9 +6,8 @@
 //! - If the node gets its lease back, the agent goes on. Nothing has failed.
 //! - If the node is declared dead, the agent ends the worker's stream. The routers give the events
 //!   without `done` to the next worker.
-//! - If the node has no lease for longer than that would take, no quorum is left. Actions then
-//!   fail, and their events get no ack. Events without actions go on. A leave or a disconnect still
-//!   waits for the quorum, but no reply waits for it.
+//! - If the node has no lease for longer than that would take, no quorum is left. Actions still
+//!   wait for it, but only the acks of their own events wait behind them: see `waiting_calls.rs`.
 
 use std::time::Duration;
 
@@ -55,6 +54,7 @@ impl Outage {
         self.incarnation
     }
 
+    /// Whether all replies still wait for the earlier actions.
     pub(crate) fn waits_for_quorum(&self) -> bool {
         self.fenced_ticks <= self.max_fenced_ticks
     }

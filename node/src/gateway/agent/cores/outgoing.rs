@@ -138,13 +138,18 @@ impl Outgoing {
         self.age.taken()
     }
 
+    /// The position of the last queued frame among all frames of this link.
+    pub(crate) fn queued(&self) -> u64 {
+        self.handled() + self.unhandled() as u64
+    }
+
     pub(crate) fn has_frames_of(&self, slot: RouterSlot) -> bool {
         self.origins.iter().any(|(origin, _)| *origin == Some(slot))
     }
 
     /// Called when the last frame for the sockets of a lost router is queued.
     pub(crate) fn note_lost_router(&mut self) {
-        self.lost_until = self.handled() + self.unhandled() as u64;
+        self.lost_until = self.queued();
     }
 
     pub(crate) fn has_frames_of_lost_router(&self) -> bool {

@@ -22,7 +22,8 @@ use tokio::sync::oneshot;
 
 use crate::gateway::protocol::{
     ChannelId, ChannelLoss, ConnectionNumber, FrameBatch, Frames, InOrder, Liveness, Notice,
-    NoticeContent, ReceivedParts, RouterSlot, Unconfirmed,
+    NoticeContent, ReceivedParts, RouterSlot, Unconfirmed, WorkerCommand, WorkerFrame, WorkerReply,
+    parse_message,
 };
 use crate::state::{Incarnation, Namespace, NodeId, Owner};
 
@@ -273,13 +274,25 @@ impl RouterChannel {
         number
     }
 
-    /// The actions before the notices that still wait count as failed.
-    pub(crate) fn fail_unsent(&mut self) {
+    /// Takes the acks out of the notices that wait for a commit, so that their other replies can go.
+    pub(crate) fn take_unsent_acks(&mut self) -> Vec<(u64, WorkerFrame)> {
+        let mut acks = Vec::new();
         for (_, notice) in self.notices.since_mut(self.sendable) {
-            if let NoticeContent::Replies { has_failed, .. } = &mut notice.content {
-                *has_failed = true;
+            let mut others = Frames::default();
+            for frame in
+                parse_message(&notice.text, take(&mut notice.attachments)).into_iter().flatten()
+            {
+                if let Some(WorkerCommand::Reply(socket, WorkerReply::Ack(..))) = frame.command {
+                    acks.push((socket, frame));
+                } else {
+                    others.push_text(&frame.text);
+                    others.attach(frame.attachments());
+                }
             }
+            let (text, attachments) = others.into_message();
+            (notice.text, notice.attachments) = (text.into(), attachments);
         }
+        acks
     }
 
     /// The state has skipped an action, so the router must get no later reply. From now on, only

@@ -5,6 +5,7 @@ use std::mem::{replace, take};
 use std::sync::Arc;
 
 use bytestring::ByteString;
+use serde::{Deserialize, Serialize};
 
 use super::agent_socket::{AgentSocket, MovedSocket, Phase};
 use super::claim_order::{Claim, ClaimOrder, ClaimStep, MovedClaims};
@@ -28,16 +29,24 @@ pub(crate) struct Sockets<N> {
     pub(crate) uses_recovery: bool,
     /// The worker gets a `rooms` frame for these as soon as its queue has capacity.
     stale_rooms: BTreeSet<SocketNumber>,
-    ended: FastMap<SocketNumber, EndedSocket<N>>,
+    ended: FastMap<SocketNumber, EndedSocket>,
 }
 
-/// A socket whose client may recover it. The worker may still handle its last events.
-pub(crate) struct EndedSocket<N> {
-    pub(crate) id: SocketId,
-    pub(crate) claim: u64,
-    pub(crate) namespace: Arc<N>,
+/// A socket that can live on elsewhere, and whose number the worker may still use.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct EndedSocket {
+    id: [u8; 15],
+    /// `None` without recovery.
+    pub(crate) claim: Option<u64>,
+    pub(crate) namespace: String,
     /// The position of its `disconnected`, among all frames of the link.
     ended_at: u64,
+}
+
+impl EndedSocket {
+    pub(crate) fn id(&self) -> SocketId {
+        SocketId::from_bits(self.id)
+    }
 }
 
 fn phases<N>(sockets: &ByNumber<N>) -> impl Fn(SocketNumber) -> Phase {
@@ -149,24 +158,28 @@ impl<N: AsRef<str>> Sockets<N> {
             .for_each(|action| outgoing.end_request(action.request(), false));
     }
 
-    /// Remembers a socket with copied data until the worker has handled the frames so far.
-    pub(crate) fn note_end(&mut self, number: SocketNumber, outgoing: &Outgoing) {
-        if let Some(socket) = self.get(number).filter(|it| it.phase.is_connected())
-            && let Some(claim) = socket.copy_claim
-        {
-            let ended_at = outgoing.handled() + outgoing.unhandled() as u64;
-            let namespace = socket.namespace.clone();
-            self.ended.insert(number, EndedSocket { id: socket.id, claim, namespace, ended_at });
+    /// Remembers a connected socket until the worker has handled the frame at this position.
+    pub(crate) fn note_end(&mut self, number: SocketNumber, ended_at: u64) {
+        if let Some(socket) = self.get(number).filter(|it| it.phase.is_connected()) {
+            let namespace = N::as_ref(&socket.namespace).to_owned();
+            let (id, claim) = (socket.id.to_bits(), socket.copy_claim);
+            self.ended.insert(number, EndedSocket { id, claim, namespace, ended_at });
         }
     }
 
     /// Returns `None` once the worker has handled the socket's `disconnected`.
-    pub(crate) fn ended(
-        &self,
-        number: SocketNumber,
-        outgoing: &Outgoing,
-    ) -> Option<&EndedSocket<N>> {
+    pub(crate) fn ended(&self, number: SocketNumber, outgoing: &Outgoing) -> Option<&EndedSocket> {
         self.ended.get(&number).filter(|socket| socket.ended_at > outgoing.handled())
+    }
+
+    /// Takes the ended sockets for the next agent, which counts positions from `handled`.
+    pub(crate) fn export_ended(&mut self, handled: u64) -> Vec<(SocketNumber, EndedSocket)> {
+        self.ended.values_mut().for_each(|it| it.ended_at = it.ended_at.saturating_sub(handled));
+        self.ended.drain().collect()
+    }
+
+    pub(crate) fn import_ended(&mut self, ended: Vec<(SocketNumber, EndedSocket)>) {
+        self.ended.extend(ended);
     }
 
     pub(crate) fn forget_ended(&mut self, outgoing: &Outgoing) {
@@ -234,7 +247,7 @@ impl<N: AsRef<str>> Sockets<N> {
     /// Notes that a queued frame about the rooms of a socket may cross a change of the worker.
     pub(crate) fn note_report(&mut self, number: SocketNumber, outgoing: &Outgoing) {
         if let Some(socket) = self.get_mut(number) {
-            socket.listed_at = outgoing.handled() + outgoing.unhandled() as u64;
+            socket.listed_at = outgoing.queued();
         }
     }
 
@@ -253,7 +266,7 @@ impl<N: AsRef<str>> Sockets<N> {
             let is_member = socket.rooms.contains(room);
             outgoing.queue_frame("room", format_args!("{number},{name},{is_member}"));
         }
-        socket.listed_at = outgoing.handled() + outgoing.unhandled() as u64;
+        socket.listed_at = outgoing.queued();
     }
 
     /// Changes the rooms of a socket. The worker then gets all of them.
@@ -275,7 +288,7 @@ impl<N: AsRef<str>> Sockets<N> {
             && let Some(socket) = self.stale_rooms.pop_first()
         {
             let Some(known) = self.sockets.get_mut(&socket) else { continue };
-            known.listed_at = outgoing.handled() + outgoing.unhandled() as u64 + 1;
+            known.listed_at = outgoing.queued() + 1;
             let rooms = Json(names_for_worker(known.rooms.all())).to_string();
             outgoing.queue_frame("rooms", format_args!("{socket},{rooms}"));
         }

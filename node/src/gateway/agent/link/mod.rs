@@ -17,6 +17,7 @@ use super::cores::link_phase::LinkPhase;
 use super::cores::outage::Outage;
 use super::cores::outgoing::Outgoing;
 use super::cores::sockets::Sockets;
+use super::cores::waiting_calls::WaitingCalls;
 use crate::adapter::Cluster;
 use crate::gateway::Gateway;
 use crate::gateway::placement::hash_of;
@@ -40,6 +41,7 @@ pub(super) struct Link {
     pub(super) sockets: Sockets<UsedNamespace>,
     pub(super) outgoing: Outgoing,
     pub(super) pending: PendingChanges,
+    pub(super) waiting: WaitingCalls,
     pub(super) session: ClientSession,
     /// Set if the agent must carry out no further frame, although its node lives.
     pub(super) end: Option<StreamEnd>,
@@ -63,9 +65,23 @@ impl Link {
             sockets: Sockets::new(),
             outgoing: Outgoing::default(),
             pending: PendingChanges::default(),
+            waiting: WaitingCalls::default(),
             session: ClientSession::default(),
             end: None,
         }
+    }
+
+    /// Without a quorum, sets the new calls aside. Returns whether any call waits for the quorum.
+    pub(super) fn park_calls(&mut self) -> bool {
+        if self.outage.waits_for_quorum() {
+            return false;
+        }
+        let had_parked = self.pending.has_parked();
+        self.pending.park(&mut self.waiting);
+        if self.pending.has_parked() && !had_parked {
+            self.warn_of_lost_quorum();
+        }
+        self.pending.has_parked()
     }
 
     pub(super) fn tell_own_router(&self, command: WorkerCommand) {

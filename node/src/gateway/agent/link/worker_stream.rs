@@ -70,8 +70,8 @@ pub(crate) enum StreamEnd {
     OutOfService,
     #[error("the worker has given this link up for another one")]
     Replaced,
-    #[error("the node's queue is full or closed, and cannot take a leave or a disconnect")]
-    RemovalRefused,
+    #[error("the node's queue is full or closed, and cannot take a call that must not fail")]
+    CallRefused,
     #[error("the ticket is from this node, or for a worker that this node does not know")]
     UnknownTicket,
     #[error("this node has enough workers")]
@@ -298,7 +298,7 @@ impl WorkerStream {
                 | StreamEnd::NewOptions
                 | StreamEnd::NodeEnded
                 | StreamEnd::OutOfService
-                | StreamEnd::RemovalRefused
+                | StreamEnd::CallRefused
                 | StreamEnd::UnknownTicket
                 | StreamEnd::EnoughWorkers
                 | StreamEnd::MoveFailed => RETRY_CODE,

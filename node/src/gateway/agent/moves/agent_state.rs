@@ -12,6 +12,7 @@ use crate::gateway::agent::cores::claim_order::MovedClaims;
 use crate::gateway::agent::cores::open_requests::TaskRequest;
 use crate::gateway::agent::cores::outgoing::Origins;
 use crate::gateway::agent::cores::router_channel::MovedRouter;
+use crate::gateway::agent::cores::sockets::EndedSocket;
 use crate::gateway::agent::requests::awaited_acks::MovedAcks;
 use crate::gateway::protocol::{RouterSlot, SocketNumber};
 
@@ -24,6 +25,8 @@ pub(crate) struct AgentState {
     pub(crate) routers: Vec<MovedRouter>,
     pub(crate) last_slot: RouterSlot,
     pub(crate) sockets: Vec<MovedSocket>,
+    #[serde(default)]
+    pub(crate) ended: Vec<(SocketNumber, EndedSocket)>,
     pub(crate) claims: MovedClaims,
     pub(crate) stale_rooms: BTreeSet<SocketNumber>,
     pub(crate) origins: Origins,

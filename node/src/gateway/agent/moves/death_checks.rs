@@ -17,6 +17,7 @@ pub(crate) fn incarnation_token(raft: &Raft) -> Option<String> {
 /// Called with each tick. The link of a cut-off node is not silent, so the worker needs this frame.
 pub(crate) fn report_fence(link: &mut Link) {
     if link.cluster.raft().lease_left().is_zero() && link.may_write() {
+        link.session.note_fence();
         link.outgoing.write(None, Frames::one("fenced", format_args!("")));
     }
 }

@@ -115,6 +115,7 @@ impl WorkerAgent {
             incarnation: link.outage.incarnation(),
             connections: connections.unwrap_or_default(),
         };
+        let ended = link.sockets.export_ended(link.outgoing.handled());
         let (sockets, claims, stale_rooms) = link.sockets.export();
         let routers = channels.routers.iter_mut().map(RouterChannel::export);
         let state = AgentState {
@@ -123,6 +124,7 @@ impl WorkerAgent {
             routers: routers.chain([own_router]).collect(),
             last_slot: channels.routers.last_slot(),
             sockets,
+            ended,
             claims,
             stale_rooms,
             origins: link.outgoing.export(),
@@ -216,6 +218,7 @@ impl WorkerAgent {
         link.session.last_run = state.last_call;
         let sockets = (state.sockets, state.claims, state.stale_rooms);
         link.sockets.import(sockets, |name| link.gateway.use_namespace(name));
+        link.sockets.import_ended(state.ended);
         link.outgoing = Outgoing::import(state.origins);
         requests.open = OpenRequests::import(state.forwarded_requests);
         let import = |moved| AwaitedAcks::import(&link.gateway, moved);

@@ -13,7 +13,7 @@ use crate::gateway::agent::cores::router_channel::{Route, RouterChannel};
 use crate::gateway::agent::cores::routers::Routers;
 use crate::gateway::agent::link::Link;
 use crate::gateway::agent::requests::Requests;
-use crate::gateway::protocol::{ChannelId, ChannelLoss, NoticeContent, RouterSlot};
+use crate::gateway::protocol::{ChannelId, ChannelLoss, NoticeContent, RouterSlot, SocketNumber};
 use crate::raft::Persistence;
 use crate::state::NodeId;
 
@@ -80,6 +80,18 @@ pub(crate) fn report_refusal(channel: &RouterChannel, link: &Link) -> Option<Cha
     };
     let is_told = is_lost && !propose().has_failed();
     is_told.then_some(ChannelLoss::Refused)
+}
+
+/// Tells the worker of the end of a socket whose router cannot do so.
+pub(crate) fn end_socket(link: &mut Link, socket: SocketNumber) {
+    // A worker that has released its sockets gets no frame, and can use the number until it exits.
+    let mut ended_at = u64::MAX;
+    if !link.phase.is(LinkStep::Releasing) {
+        link.outgoing.queue_frame("disconnected", format_args!(r#"{socket},"transport close""#));
+        ended_at = link.outgoing.queued();
+    }
+    link.sockets.note_end(socket, ended_at);
+    link.sockets.remove(socket, &mut link.outgoing);
 }
 
 /// The agent's ends of its channels. `replies.rs` fills them.
@@ -208,14 +220,9 @@ impl Channels {
         }
         let numbers = link.sockets.iter().map(|(number, _)| *number);
         let sockets: Vec<_> = numbers.filter(|number| number.slot() == slot).collect();
-        sockets.iter().for_each(|number| link.sockets.remove(*number, &mut link.outgoing));
+        sockets.iter().for_each(|number| end_socket(link, *number));
         if is_served {
-            let has_ends = !sockets.is_empty() || link.outgoing.has_frames_of(slot);
-            for socket in sockets {
-                link.outgoing
-                    .queue_frame("disconnected", format_args!("{socket},\"transport close\""));
-            }
-            if has_ends {
+            if !sockets.is_empty() || link.outgoing.has_frames_of(slot) {
                 link.outgoing.note_lost_router();
             }
             requests.open.handle_lost_router(slot, &mut link.outgoing);

@@ -1,6 +1,6 @@
 //! Replies to routers whose sockets wait until the worker has ended those of a silent node.
 
-use super::channels::{Channels, report_refusal};
+use super::channels::{Channels, end_socket, report_refusal};
 use crate::gateway::agent::cores::agent_socket::Phase;
 use crate::gateway::agent::link::Link;
 use crate::gateway::agent::requests::Requests;
@@ -61,8 +61,7 @@ fn end_claimed(
         let Some(older) = older else { return has_caught_up };
         // Before that phase, the router still needs the worker's verdict.
         if may_end && link.sockets.get(older).is_some_and(|it| it.phase() == Phase::Open) {
-            link.sockets.remove(older, &mut link.outgoing);
-            link.outgoing.queue_frame("disconnected", format_args!(r#"{older},"transport close""#));
+            end_socket(link, older);
             link.outgoing.note_lost_router();
         }
         false
