@@ -13,10 +13,11 @@ const { followLocalServer } = require("./emitter/local-servers");
 const { addLocalSessions } = require("./data/local-sessions");
 const { watchNest } = require("./sockets/nestjs");
 const official = require("./official");
-const { warnOfOldEmitter } = require("./adapters/old-senders");
+const { noteReadAdapter, warnOfOldEmitter } = require("./adapters/old-senders");
 const { isChosenServer, readOptions, role } = require("./options");
 const { checkAdapter } = require("./adapters/own-adapter");
 const { checkParser, createReviver } = require("./process/parsers");
+const { ReadingAdapter } = require("./adapters/reading-adapter");
 const { filteringAdapters } = require("./data/session-api");
 const { ensureTestNode } = require("./process/test-node");
 const { setImmediate } = require("./timers");
@@ -50,7 +51,7 @@ function createWorker(flotilla) {
 function clusterOptions(worker) {
   // Socket.IO calls it with `new`, which an arrow function does not allow.
   function adapter(/** @type {unknown} */ namespace) {
-    return new (worker.options.keepsAdapter ? KeptAdapter : ClusterAdapter)(namespace, worker);
+    return new (worker.options.keepsAdapter ? KeptAdapter : ReadingAdapter)(namespace, worker);
   }
   return { adapter, parser: identityParser };
 }
@@ -101,17 +102,21 @@ class Server extends official.Server {
   adapter(...args) {
     // The constructor of Socket.IO sets the first adapter, before this class has its fields.
     if (args.length === 0 || !super.adapter() || !this.#worker) return super.adapter(...args);
-    if (this.#worker.options.keepsAdapter) {
-      this.#worker.oldAdapter = args[0];
+    const { keepsAdapter } = this.#worker.options;
+    if (!keepsAdapter) checkAdapter(args[0]);
+    this.#worker.oldAdapter = args[0];
+    if (keepsAdapter) {
       for (const namespace of this._nsps.values()) namespace.adapter.keep(args[0]);
     } else {
-      checkAdapter(args[0]);
       warnOfRedisMembers(ClusterAdapter.prototype);
-      warn(
-        "The adapter is ignored, because the cluster does its work. Remove it. If other servers or emitters still use it, they reach no client here: set FLOTILLA_ADAPTER=keep",
-      );
+      noteReadAdapter();
+      this.#readOldAdapter();
     }
     return this;
+  }
+
+  #readOldAdapter() {
+    for (const { adapter } of this._nsps.values()) if (adapter instanceof ReadingAdapter) adapter.readOldAdapter();
   }
 
   /** @param {unknown[]} args */
@@ -255,7 +260,12 @@ class Server extends official.Server {
     noteStart(why);
     Object.keys(require.cache ?? {}).forEach(warnOfOldEmitter);
     const hidesContext = this.#mayBeAttachedByRequest || mayBeInRequest(this.httpServer);
-    return hidesContext ? outsideRequests(() => worker.start()) : worker.start();
+    const start = () => {
+      const linked = worker.start();
+      this.#readOldAdapter();
+      return linked;
+    };
+    return hidesContext ? outsideRequests(start) : start();
   }
 
   /** @param {(error?: Error) => void} [callback] */

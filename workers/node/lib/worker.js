@@ -91,7 +91,7 @@ class Worker {
   standby = new Standby(this);
   /** @type {Takeover} */
   takeover = new Takeover(this);
-  /** @type {unknown} with FLOTILLA_ADAPTER=keep: the argument of `io.adapter()` */
+  /** @type {unknown} the argument of `io.adapter()` */
   oldAdapter;
   workerCount = 1;
   hasOutgoingListeners = false;

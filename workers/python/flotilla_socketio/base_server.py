@@ -12,7 +12,8 @@ from flotilla_worker import AsyncEmitter, Emitter
 from flotilla_worker.data.session import Filter, checked_filter, matches
 from flotilla_worker.emitter.batch import Batch
 
-from .adapters.kept_manager import KeptManager, is_queue
+from .adapters.bridged_manager import is_queue
+from .adapters.kept_manager import KeptManager
 from .adapters.queues import ManagerMembers, attach
 from .adapters.replaced_manager import check_manager, route_calls, show_through
 from .calls import local_servers
@@ -29,10 +30,6 @@ from .sockets.engine_sockets import ALWAYS_EMPTY, EngineSockets
 
 # Without a cluster: seconds between two looks at a client's queue.
 QUEUE_INTERVAL = 0.002
-UNUSED_QUEUE = (
-    "the message queue of client_manager is not used: the cluster replaces it. If other servers or emitters still use "
-    "it, they reach no client here: set FLOTILLA_ADAPTER=keep"
-)
 
 
 def is_kept_emitter(manager: Any) -> bool:
@@ -48,8 +45,6 @@ def prepare(options: dict[str, Any]) -> dict[str, Any]:
     if not has_cluster():
         log.warning("FLOTILLA_URL is not set, so python-socketio serves the clients itself")
         return options
-    if options.get("client_manager") is not None and not keeps_adapter():
-        log.warning(UNUSED_QUEUE)
     return {**options, "client_manager": None}
 
 
@@ -75,17 +70,16 @@ class BaseServer:
             check_manager(value)
         super().__setattr__(name, value)
 
-    def _adopt_manager(self, manager: Any, is_announced: bool = False) -> None:
+    def _adopt_manager(self, manager: Any) -> None:
         if not self.bridge or manager is self._given_manager:
             return
-        if not (is_announced or self._given_manager or keeps_adapter()):
-            log.warning(UNUSED_QUEUE)
         self._given_manager = manager
         if keeps_adapter() and is_queue(manager):
             self.bridge.keep(manager)
         else:
             check_manager(manager)
             attach(manager, self)
+            self.bridge.replace_queue(manager)
         if is_queue(manager) or isinstance(manager, ManagerMembers):
             show_through(self, manager)
 
@@ -203,7 +197,7 @@ class BaseServer:
         self.bridge = Bridge(self, runner, options)
         self.eio.sockets = EngineSockets(lambda: self._warn_once(ALWAYS_EMPTY))  # type: ignore[attr-defined]
         route_calls(self)
-        self._adopt_manager(options.get("client_manager"), is_announced=True)
+        self._adopt_manager(options.get("client_manager"))
         launch.add(self)
         return self.bridge
 

@@ -1,13 +1,24 @@
 """The settings of a server that come from the environment."""
 
+import contextlib
 import logging
 import os
+import sys
 
 from flotilla_worker import ConfigurationError
 
 log = logging.getLogger("flotilla_socketio")
 
 SKIP_ADVICE = "If the middleware checks no login, set FLOTILLA_MIDDLEWARE=skip"
+
+
+def print_notice(line: str) -> None:
+    """For a fact that needs no action. Python hides the level `INFO` by default."""
+    if log.hasHandlers() and log.isEnabledFor(logging.INFO):
+        log.info("%s", line)
+    elif sys.stderr and log.isEnabledFor(logging.WARNING):
+        with contextlib.suppress(OSError, ValueError):
+            sys.stderr.write(f"Flotilla: {line}\n")
 
 
 def has_cluster() -> bool:

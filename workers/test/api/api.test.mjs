@@ -185,12 +185,6 @@ test("a volatile packet is dropped only directly behind another packet", async (
   }
 });
 
-test("a Redis adapter is named in a warning", async (t) => {
-  const io = await serve(t);
-  io.adapter(() => assert.fail("the adapter was used"));
-  await nextWarning(t, /adapter is ignored/);
-});
-
 test("express-session finds the session of the page, and a middleware that answers refuses the client", async (t) => {
   const sessions = session({ secret: cluster.key, resave: false, saveUninitialized: false });
   const app = express().use(sessions, (request, response) => response.end((request.session.user ??= "ann")));

@@ -28,7 +28,6 @@ after(() => cluster.stop());
 
 /** For each option: a value, and a part of the warning that it causes at a node with the default settings. */
 const WARNING_OPTIONS = {
-  adapter: [class {}, "adapter is ignored"],
   addTrailingSlash: [false, "add_trailing_slash = false"],
   connectionStateRecovery: [{}, "\\[recovery\\]"],
   httpRequestBodyTimeout: [1000, "httpRequestBodyTimeout has no effect"],
@@ -58,6 +57,7 @@ const CONNECTION_OPTIONS = {
 };
 const valuesOf = (table) => Object.fromEntries(Object.entries(table).map(([name, [value]]) => [name, value]));
 const WORKING_OPTIONS = {
+  adapter: class {},
   cleanupEmptyChildNamespaces: true,
   serveClient: false,
   allowRequest: (_request, decide) => decide("no", false),

@@ -2,10 +2,11 @@
 // official-surface.test.mjs does the same for the server's options, the engine and its connection.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
+import { EventEmitter, once } from "node:events";
 import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { test } from "node:test";
+import { Server } from "@flotilla/socket.io";
 import { Emitter } from "@flotilla/socket.io/emitter";
 import { RedisAdapter, createAdapter, createShardedAdapter } from "@socket.io/redis-adapter";
 import { Emitter as RedisEmitter } from "@socket.io/redis-emitter";
@@ -19,6 +20,7 @@ import { declared } from "../lib/declared.mjs";
 import { printedWarnings } from "../lib/printed-warnings.mjs";
 import { startRedis } from "../lib/redis.mjs";
 import { scriptedServer } from "../lib/scripted-server.mjs";
+import { scriptedNode } from "../lib/scripted.mjs";
 import { pair, serve } from "../lib/servers.mjs";
 
 /** Requires that the page has a line with `topic`, and that this line names each of `names`. */
@@ -46,9 +48,10 @@ function setVariable(t, name, value) {
   t.after(() => delete process.env[name]);
 }
 
-test("an ignored adapter lacks only the listed members, and a read warns once", async (t) => {
+test("a replaced adapter lacks only the listed members, and a read warns once", async (t) => {
   const warnings = printedWarnings(t);
-  const { io } = await scriptedServer(t, {}, { adapter: createAdapter({}, {}) });
+  const client = Object.assign(new EventEmitter(), { psubscribe() {}, subscribe() {} });
+  const { io } = await scriptedServer(t, {}, { adapter: createAdapter(client, client) });
   const { adapter } = io.of("/");
   const lacking = missing(declared("@socket.io/redis-adapter/dist/index", "RedisAdapter"), adapter);
   assertListed("socketio", "Its members `pubClient`", lacking);
@@ -61,7 +64,6 @@ test("an ignored adapter lacks only the listed members, and a read warns once", 
     ...declared("@socket.io/redis-streams-adapter/dist/adapter", "RedisStreamsAdapter"),
   ];
   assertListed("socketio", "Its members `pubClient`", missing(others, adapter));
-  assertListed("socketio", "ignores an adapter and its options", ["key"]);
 });
 
 test("a kept adapter has all its members", async (t) => {
@@ -139,7 +141,7 @@ test("Python's managers", async (t) => {
     ["threading", "constructor", ""],
     ["threading", "late", "keep"],
   ])
-    await t.test(`work with ${MODE}, ${SETUP}, ${FLOTILLA_ADAPTER || "ignored"}`, async (t) => {
+    await t.test(`work with ${MODE}, ${SETUP}, ${FLOTILLA_ADAPTER || "replaced"}`, async (t) => {
       await untilWorkers(cluster.nodes, 0);
       const worker = cluster.spawn(path("test/python/managers.py"), cluster.nodes, {
         MODE,
@@ -153,7 +155,7 @@ test("Python's managers", async (t) => {
       const evaluate = (code) => ask(client, "evaluate", code).catch(() => assert.fail(`${code}\n${worker.output}`));
       const lacking = await evaluate("missing_members()");
       if (FLOTILLA_ADAPTER) assert.deepEqual(lacking, []);
-      else assertListed("socketio", "An ignored manager", lacking);
+      else assertListed("socketio", "A replaced manager", lacking);
 
       for (const manager of ["manager", "sio.manager"]) {
         const members = () => evaluate(`[each for each, _ in ${manager}.get_participants("/", "deck")]`);
@@ -166,13 +168,16 @@ test("Python's managers", async (t) => {
         assert.deepEqual(await members(), []);
       }
       if (SETUP === "subclass") assert.equal(await evaluate("sio.manager.ping()"), true);
-      if (FLOTILLA_ADAPTER) assert.equal((await evaluate(`sio.manager.redis.pubsub_numsub("shop")`))[0][1], 1);
+      const subscribers = async () =>
+        (await evaluate(`__import__("redis").from_url(REDIS).pubsub_numsub("shop")`))[0][1];
+      await worker.until("a subscription", subscribers);
+      assert.equal(await subscribers(), 1);
       await Promise.all([next(client, "disconnect"), client.emit("evaluate", 'manager.disconnect(sid, "/")')]);
     });
 });
 
-test("an own adapter that can choose recipients is refused, and one that connects servers is ignored", async (t) => {
-  const { io } = await scriptedServer(t);
+test("an own adapter that can choose recipients is refused, and one that connects servers is accepted", async (t) => {
+  const io = new Server({ flotilla: { url: (await scriptedNode(t)).workersUrl } });
   class Filter extends Adapter {
     broadcast() {}
   }
@@ -181,6 +186,6 @@ test("an own adapter that can choose recipients is refused, and one that connect
   class Bus extends Filter {
     serverSideEmit() {}
   }
-  for (const ignored of [Adapter, SessionAwareAdapter, RedisAdapter, class extends RedisAdapter {}, Bus])
-    io.adapter(ignored);
+  for (const accepted of [Adapter, SessionAwareAdapter, RedisAdapter, class extends RedisAdapter {}, Bus])
+    io.adapter(accepted);
 });

@@ -5,7 +5,7 @@
 const { createServer } = require("node:http");
 const { Server } = require("socket.io");
 
-const { KIND, REDIS, JOB } = process.env;
+const { KIND, REDIS, JOB, IMPATIENT } = process.env;
 const ADAPTERS = {
   classic: (redis) => require("@socket.io/redis-adapter").createAdapter(redis, redis.duplicate()),
   sharded: (redis) => require("@socket.io/redis-adapter").createShardedAdapter(redis, redis.duplicate()),
@@ -13,8 +13,10 @@ const ADAPTERS = {
 };
 const http = createServer();
 const io = new Server(http);
+// With IMPATIENT, commands fail at the first attempt to connect.
+const patience = IMPATIENT ? { maxRetriesPerRequest: 0 } : {};
 // ioredis crashes if a new namespace subscribes just before the ready check.
-const redis = REDIS && new (require("ioredis"))(REDIS, { enableReadyCheck: false });
+const redis = REDIS && new (require("ioredis"))(REDIS, { enableReadyCheck: false, ...patience });
 if (redis) io.adapter(ADAPTERS[KIND](redis));
 
 const CALLS = {

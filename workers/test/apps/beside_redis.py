@@ -31,6 +31,8 @@ def calls(sio: Any) -> dict[str, Callable[..., Any]]:
 async def run_asyncio() -> None:
     from aiohttp import web
 
+    if os.environ.get("WRITE_ONLY"):
+        return await socketio.AsyncRedisManager(REDIS, write_only=True).emit("said", "job", to="hall", namespace=JOB)
     sio = socketio.AsyncServer(client_manager=REDIS and socketio.AsyncRedisManager(REDIS), async_mode="aiohttp")
     if JOB:
         return await sio.emit("said", "job", to="hall", namespace=JOB)

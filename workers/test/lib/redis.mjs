@@ -1,13 +1,12 @@
-// A Redis server, and the processes of an application that uses it: old servers, and workers that keep the adapter.
+// A Redis server, and the processes of an application that uses it: old servers, and workers, which by default keep the adapter.
 
 import { Process, path } from "./cluster.mjs";
 import { portReserver } from "./ports.mjs";
 
 export const isPython = (kind) => kind === "asyncio" || kind === "flask";
 
-export async function startRedis(t) {
-  const reserve = await portReserver(t);
-  const port = await reserve();
+export async function startRedis(t, port = undefined) {
+  port ??= await (await portReserver(t))();
   const redis = new Process("redis-server", ["--bind", "127.0.0.1", "--port", `${port}`, "--save", ""]);
   t.after(() => redis.stop("SIGKILL"));
   await redis.until("a ready Redis", () => /Ready to accept/.test(redis.output));

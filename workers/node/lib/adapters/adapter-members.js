@@ -16,7 +16,7 @@ const REDIS_MEMBERS = new Set([
 let isWatching = false;
 
 /**
- * For an ignored adapter. A getter would make `"pubClient" in adapter` true, and the code behind that check would throw.
+ * For an adapter that the cluster replaces. A getter would make `"pubClient" in adapter` true, and the code behind that check would throw.
  * @param {object} prototype of this package's adapters
  */
 function warnOfRedisMembers(prototype) {

@@ -3,61 +3,31 @@
 "use strict";
 
 const { randomUUID } = require("node:crypto");
-const { Adapter } = require("socket.io-adapter");
-const { ClusterAdapter } = require("../calls/adapter");
 const { forwardMembers } = require("./adapter-members");
+const { BridgedAdapter, SERVED } = require("./bridged-adapter");
 const { gate } = require("../sockets/life-cycle");
 const { OldCalls } = require("./old-calls");
 const { noteOldCall } = require("./old-senders");
 const { roomName, roomNames } = require("../calls/rooms");
 const { warn } = require("../warnings");
 
+/** @import { Adapter } from "socket.io-adapter" */
 /** @import { BroadcastOptions } from "../calls/adapter" */
 /** @import { SocketHandle } from "../sockets/handle" */
 
-/** The copy of a call for old servers excludes this room. They have nobody in it, and workers drop such a copy. */
-const SERVED = "$flotilla:served";
-/** The copy of a join or leave also excludes this room, so that its sender recognises it. */
+/** The copy of a join or leave for old servers excludes this room beside `SERVED`, so that its sender recognises it. */
 const FROM_HERE = `$flotilla:from:${randomUUID()}`;
 /** The Redis adapter does not pass the timeout of a broadcast on. */
 const DEFAULT_ACK_TIMEOUT_MS = 60_000;
 
-/** @type {WeakMap<object, Record<string, Function>>} for each of the application's adapters */
-const receivers = new WeakMap();
-/** @type {WeakSet<object>} An adapter can have its own copy of `socket.io-adapter`. */
-const patchedBases = new WeakSet();
-
-/**
- * An adapter writes to its own sockets with `super.broadcast`, which only a patch of the base class can intercept.
- * @param {any} adapter
- * @param {Pick<Adapter, "broadcast" | "broadcastWithAck" | "addSockets" | "delSockets" | "disconnectSockets">} receiver
- */
-function interceptCalls(adapter, receiver) {
-  if (!adapter.apply || !adapter.broadcastWithAck)
-    throw new Error("FLOTILLA_ADAPTER=keep needs an adapter that extends socket.io-adapter 2.4 or later. Upgrade it");
-  receivers.set(adapter, receiver);
-  let base = adapter;
-  while (Object.getPrototypeOf(base).broadcast) base = Object.getPrototypeOf(base);
-  if (patchedBases.has(base)) return;
-  patchedBases.add(base);
-  for (const name of Object.keys(receiver)) {
-    const original = base[name];
-    base[name] = function (/** @type {unknown[]} */ ...args) {
-      return (receivers.get(this)?.[name] ?? original).apply(this, args);
-    };
-  }
-}
-
 /** @param {BroadcastOptions} target */
 const fromHere = (target) => ({ ...target, except: new Set([...(target.except ?? []), FROM_HERE]) });
 
-class KeptAdapter extends ClusterAdapter {
+class KeptAdapter extends BridgedAdapter {
   /** @type {any} the application's adapter */
   #old;
   /** @type {Promise<number> | undefined} */
   #serverCount;
-  /** Makes `apply` select handles. A client is connected a moment before the namespace has its socket. */
-  #handlesView = Object.create(this, { nsp: { value: { sockets: this.handles } } });
   #oldCalls = new OldCalls();
   #worker;
 
@@ -68,9 +38,6 @@ class KeptAdapter extends ClusterAdapter {
   constructor(namespace, worker) {
     super(namespace, worker);
     this.#worker = worker;
-    // The sharded adapter subscribes to a channel for each room.
-    for (const event of ["create-room", "delete-room", "join-room", "leave-room"])
-      this.on(event, (...args) => this.#old?.emit(event, ...args));
     this.on("join-room", (room, id) => this.#oldCalls.noteChange(id, roomName(room), true));
     this.on("leave-room", (room, id) => this.#oldCalls.noteChange(id, roomName(room), false));
     if (worker.oldAdapter) this.keep(worker.oldAdapter);
@@ -80,7 +47,9 @@ class KeptAdapter extends ClusterAdapter {
   keep(OldAdapter) {
     this.close();
     const old = (this.#old = new OldAdapter(this.nsp));
-    interceptCalls(old, {
+    if (!old.apply || !old.broadcastWithAck)
+      throw new Error("FLOTILLA_ADAPTER=keep needs an adapter that extends socket.io-adapter 2.4 or later. Upgrade it");
+    this.bridge(old, {
       broadcast: (packet, options) =>
         this.#receive(options, packet, (handles) => this.emitToClients(packet, options, handles)),
       broadcastWithAck: (packet, options, reportClients, ack) => {
@@ -105,26 +74,15 @@ class KeptAdapter extends ClusterAdapter {
     old.apply = (options, callback) => {
       if (options.except?.has(SERVED)) return;
       if (this.#worker.isStarted) noteOldCall(this.nsp.name, options.rooms);
-      for (const { socket } of this.#ownHandles(options)) if (socket.connected) callback(socket);
+      for (const { socket } of this.ownHandles(options)) if (socket.connected) callback(socket);
     };
-    // A moved client cannot recover, so it needs no offsets of the old side.
-    Object.assign(old, { rooms: this.rooms, sids: this.sids, addOffsetIfNecessary() {} });
-    // The plain adapter skips emits to rooms without members here. A join may be on its way, and the sender must be logged.
-    old.hasRoom = () => true;
     forwardMembers(this, () => this.#old);
     old.on("error", (/** @type {Error} */ error) => this.emit("error", error));
-    for (const room of this.rooms.keys()) old.emit("create-room", room);
     Promise.resolve(old.init()).catch((error) => warn(`The application's adapter has failed to start: ${error}`));
   }
 
   close() {
     return this.#old?.close();
-  }
-
-  /** @param {SocketHandle} handle */
-  register(handle) {
-    super.register(handle);
-    this.mirrorRoom(handle.id, handle.id, true);
   }
 
   /**
@@ -136,7 +94,7 @@ class KeptAdapter extends ClusterAdapter {
   #receive(options, packet, run) {
     if (options.except?.has(SERVED)) return;
     if (this.#worker.isStarted) noteOldCall(this.nsp.name, options.rooms, packet);
-    this.#oldCalls.add(() => void run(this.#ownHandles(options)));
+    this.#oldCalls.add(() => void run(this.ownHandles(options)));
   }
 
   /**
@@ -151,21 +109,12 @@ class KeptAdapter extends ClusterAdapter {
     const names = roomNames(rooms);
     this.#oldCalls.add(() => {
       const change = { isJoin, rooms: new Map() };
-      for (const { id, socket } of this.#ownHandles(options)) {
+      for (const { id, socket } of this.ownHandles(options)) {
         const missing = names.filter((name) => name !== id && socket.rooms.has(name) !== isJoin);
         if (missing.length > 0) change.rooms.set(id, new Set(missing));
       }
       return change;
     });
-  }
-
-  /** @param {BroadcastOptions} options of a call from the application's adapter */
-  #ownHandles({ rooms, except }) {
-    /** @type {SocketHandle[]} */
-    const handles = [];
-    const add = (/** @type {SocketHandle} */ handle) => handles.push(handle);
-    Adapter.prototype["apply"].call(this.#handlesView, { rooms, except }, add);
-    return handles.filter(({ hasVerdict, hasEnded }) => hasVerdict && !hasEnded);
   }
 
   /**

@@ -4,22 +4,32 @@
 const { keepsAdapter, variable } = require("../options");
 const { roomNames } = require("../calls/rooms");
 const { performance } = require("../timers");
-const { warnOnce } = require("../warnings");
+const { printNotice, warnOnce } = require("../warnings");
 
 const EMITTER_FILE =
   /[\\/]node_modules[\\/](@socket\.io[\\/](?:redis|redis-streams|mongo|postgres)-emitter|socket\.io-emitter)[\\/]/;
 const EMITTER_MAIN_FILE = /-emitter[\\/](dist[\\/](cjs[\\/])?)?index\.c?js$/;
 const EMITTER_FIX =
-  "Use @flotilla/socket.io/emitter in its place. Until then, set FLOTILLA_ADAPTER=keep here and in all workers";
+  "Use @flotilla/socket.io/emitter in its place. If all workers still set the adapter, you can also run a job without FLOTILLA_URL and FLOTILLA_PUSH_URL";
+const READ_ADAPTER =
+  "the cluster replaces your adapter, so this worker only receives broadcasts from it, and publishes nothing. " +
+  "If other servers on that adapter still have clients, set FLOTILLA_ADAPTER=keep";
 const REPORT_INTERVAL_MS = 60_000;
 const MAX_QUOTED_LENGTH = 200;
 
 let reportedAt = -Infinity;
+/** Whether this process has set an adapter, so that the application's workers receive the emits of its emitter. */
+let readsAdapter = false;
 /** @type {Set<string | undefined>} the packages that `register` has replaced or guarded */
 const replacedEmitters = new Set();
 
-/** Whether the clients are on a cluster whose workers no longer read Redis. */
+/** Whether the clients are on a cluster whose workers may no longer read Redis. */
 const hasLeftRedis = () => !keepsAdapter() && Boolean(variable("FLOTILLA_URL") || variable("FLOTILLA_PUSH_URL"));
+
+function noteReadAdapter() {
+  if (!readsAdapter) printNotice(READ_ADAPTER);
+  readsAdapter = true;
+}
 
 /** @param {string} file of the package */
 const noteReplacedEmitter = (file) => void replacedEmitters.add(EMITTER_FILE.exec(file)?.[1]);
@@ -27,8 +37,11 @@ const noteReplacedEmitter = (file) => void replacedEmitters.add(EMITTER_FILE.exe
 /** @param {string} file of a module that the process has loaded */
 function warnOfOldEmitter(file) {
   const name = EMITTER_FILE.exec(file)?.[1];
-  if (!name || replacedEmitters.has(name) || !hasLeftRedis()) return;
-  warnOnce(name, `This process loads ${name}, whose emits reach no client of the cluster. ${EMITTER_FIX}`);
+  if (!name || replacedEmitters.has(name) || readsAdapter || !hasLeftRedis()) return;
+  warnOnce(
+    name,
+    `This process loads ${name}, whose emits reach no client of a worker that lacks its adapter. ${EMITTER_FIX}`,
+  );
 }
 
 /**
@@ -40,7 +53,8 @@ function guardOldEmitter(file, module) {
   const name = EMITTER_FILE.exec(file)?.[1];
   if (!name || !EMITTER_MAIN_FILE.test(file)) return;
   const check = () => {
-    if (hasLeftRedis()) throw new Error(`The emits of ${name} reach no client of the cluster. ${EMITTER_FIX}`);
+    if (hasLeftRedis() && !readsAdapter)
+      throw new Error(`The emits of ${name} reach no client of a worker that lacks its adapter. ${EMITTER_FIX}`);
   };
   // `socket.io-emitter` exports a function.
   const [owner, key] = typeof module.exports === "function" ? [module, "exports"] : [module.exports, "Emitter"];
@@ -83,4 +97,4 @@ function quoted(value) {
   return text.length > MAX_QUOTED_LENGTH ? `${text.slice(0, MAX_QUOTED_LENGTH)}…` : text;
 }
 
-module.exports = { guardOldEmitter, hasLeftRedis, noteOldCall, noteReplacedEmitter, warnOfOldEmitter };
+module.exports = { guardOldEmitter, hasLeftRedis, noteOldCall, noteReadAdapter, noteReplacedEmitter, warnOfOldEmitter };

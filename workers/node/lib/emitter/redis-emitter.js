@@ -1,4 +1,4 @@
-// Under `register`, sends the calls of `@socket.io/redis-emitter` to the cluster, because no worker reads them in Redis.
+// Under `register`, sends the calls of `@socket.io/redis-emitter` to the cluster, because workers may no longer read Redis.
 "use strict";
 
 const { Emitter: ClusterEmitter, checkRedisOptions } = require("./emitter");
@@ -7,7 +7,7 @@ const { variable } = require("../options");
 const { ensureTestNode } = require("../process/test-node");
 
 const NO_PUSH_URL =
-  "@socket.io/redis-emitter cannot reach the clients of the cluster. Set FLOTILLA_PUSH_URL to the push.address of one or more nodes, " +
+  "Under register, @socket.io/redis-emitter sends to the cluster. Set FLOTILLA_PUSH_URL to the push.address of one or more nodes, " +
   "such as http://10.0.0.1:7001. During a migration from Redis, set FLOTILLA_ADAPTER=keep instead";
 
 const METHODS = /** @type {const} */ ([

@@ -3,34 +3,24 @@
 Each call goes to the cluster and to the queue. A call from the queue goes only to this worker's sockets.
 """
 
-import asyncio
 import itertools
 import math
 import threading
 import time
-import uuid
-from collections.abc import Callable, Coroutine, Hashable
+from collections.abc import Hashable
 from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any
-
-import socketio  # type: ignore[import-untyped]
-from socketio.async_pubsub_manager import AsyncPubSubManager  # type: ignore[import-untyped]
 
 from flotilla_worker import ConfigurationError
 from flotilla_worker.link.payload import room_name
 
 from ..settings import log
-from ..sockets.threads import run_blocking
+from .bridged_manager import SERVED, BridgedManager, Callback, Message, describe
 
 if TYPE_CHECKING:
     from ..calls.bridge import Bridge
 
-Message = dict[str, Any]
-Callback = Callable[..., object] | None
-
-# The copy of a call for old servers has this key. They ignore the key, and workers drop such a copy.
-SERVED = "flotilla_served"
 REPORT_SECONDS = 60
 STILL_SENDS = "an old server or emitter still sends, so FLOTILLA_ADAPTER=keep is still needed"
 NO_QUEUE = (
@@ -38,79 +28,27 @@ NO_QUEUE = (
     "servers. Pass it the client_manager or message_queue of those servers, or remove the variable"
 )
 
-# Whether the manager is publishing such a copy.
+# Whether the manager is publishing a copy with the key `SERVED`.
 is_served = ContextVar("flotilla_is_served", default=False)
 
 
-def is_queue(manager: object) -> bool:
-    return isinstance(manager, socketio.PubSubManager | AsyncPubSubManager)
-
-
-def is_running(listener: Any) -> bool:
-    """For a task, a thread or a greenlet. python-engineio wraps a greenlet of eventlet."""
-    if isinstance(listener, asyncio.Future):
-        return not listener.done() and not listener.get_loop().is_closed()
-    if isinstance(listener, threading.Thread):
-        return listener.is_alive()
-    return not getattr(getattr(listener, "g", listener), "dead", True)
-
-
-def describe(message: Message) -> str:
-    """Clients can choose the names, so they are quoted and cut."""
-    fields = [
-        f"{key} {message[key]!r:.100}" for key in ("event", "room", "sid", "namespace") if message.get(key) is not None
-    ]
-    return f"{message['method']} with {', '.join(fields)}"
-
-
-class KeptManager:
-    """The application's manager still writes and reads all messages, because their format depends on its version."""
-
+class KeptManager(BridgedManager):
     def __init__(self, bridge: "Bridge", manager: Any) -> None:
-        self.bridge, self._manager = bridge, manager
+        super().__init__(bridge, manager)
         self._reported_at = -math.inf
-        self._is_listening = False
         self._ack_ids = itertools.count(1)
         self._callbacks_lock = threading.Lock()
-        # An application's factory can give one manager to several servers in turn.
-        self._class = getattr(manager, "_flotilla_class", type(manager))
-        # In the new class, this base comes between `PubSubManager` and `Manager`, and so gets the decoded emits.
-        plain = socketio.AsyncManager if bridge.server.is_asyncio_based() else socketio.Manager
-        own = {
-            "emit": self._as_method(self._deliver),
+        own_sockets = {
             "enter_room": self._as_method(partial(self._change_own_room, "join")),
             "leave_room": self._as_method(partial(self._change_own_room, "leave")),
             "_generate_ack_id": staticmethod(self._add_callback),
         }
-        base = type("OwnSockets", (plain,), own)
-        calls = ("emit", "enter_room", "leave_room", "close_room", "disconnect")
-        members = {f"_handle_{call}": self._as_method(self._receive) for call in calls}
-        members |= {"_publish": staticmethod(self._mark_and_publish), "_flotilla_class": self._class}
-        members["initialize"] = staticmethod(self._initialize)
-        manager.__class__ = type(self._class.__name__, (self._class, base), members)
-        manager.set_server(bridge.server)
+        self._take_over(own_sockets, {"_publish": staticmethod(self._mark_and_publish)})
         bridge.registry.mirror_into(manager)
 
-    def _as_method(self, work: Callable[..., Coroutine[Any, Any, None]]) -> object:
-        if self.bridge.server.is_asyncio_based():
-            return staticmethod(work)
-        return staticmethod(lambda *args, **options: run_blocking(work(*args, **options)))
-
-    def _initialize(self) -> None:
-        """An application may start the listener itself. A second one would deliver each message twice."""
-        if not is_running(getattr(self._manager, "thread", None)):
-            self._class.initialize(self._manager)
-
     def listen(self) -> None:
-        # A server can start again. Its listener has ended only if its event loop has.
-        listener = getattr(self._manager, "thread", None)
-        if self._is_listening and not (isinstance(listener, asyncio.Future) and listener.done()):
-            return
-        self._is_listening = True
-        # Forked workers would share the id, and take each other's messages for their own.
-        self._manager.host_id = uuid.uuid4().hex
         try:
-            self._manager.initialize()
+            super().listen()
         except RuntimeError as error:
             raise ConfigurationError(f"FLOTILLA_ADAPTER is keep, but the message queue fails: {error}") from error
 
@@ -126,7 +64,7 @@ class KeptManager:
         namespace = message.get("namespace") or "/"
         match message["method"]:
             case "emit":
-                await bridge.runner.call(self._class._handle_emit, self._manager, message)
+                await self._decode_emit(message)
             case "close_room":
                 for socket in bridge.registry.participants(namespace, [room]):
                     bridge.change_room("leave", socket.sid, room, namespace, None, writes_early=False)
@@ -156,27 +94,9 @@ class KeptManager:
         if not is_served.get():
             self.bridge.change_room(kind, sid, room, namespace, None)
 
-    async def _deliver(
-        self,
-        event: str,
-        data: object,
-        namespace: str | None,
-        room: object = None,
-        skip_sid: object = None,
-        callback: Callback = None,
-        **_others: object,
-    ) -> None:
-        if is_served.get():
-            return
-        rooms = room if isinstance(room, list | tuple) else [room]
-        skip = skip_sid if isinstance(skip_sid, list) else [skip_sid]
-        sockets = self.bridge.registry.participants(namespace or "/", rooms)
-        # An emit to all must not reach a client that `connect` may still refuse.
-        sockets = [socket for socket in sockets if socket.sid not in skip and (socket.has_verdict or room is not None)]
-        if sockets:
-            names = [] if None in rooms else [*map(room_name, rooms)]
-            skipped = [sid for sid in skip if isinstance(sid, str)]
-            self.bridge.emit_to_own(sockets, names, skipped, event, data, callback)
+    async def _deliver(self, *args: Any, **options: Any) -> None:
+        if not is_served.get():
+            await super()._deliver(*args, **options)
 
     @property
     def _is_worker(self) -> bool:

@@ -13,6 +13,7 @@ from flotilla_worker import AsyncEmitter, ConfigurationError, Emitter
 from flotilla_worker.emitter.batch import Batch
 
 from ..settings import has_cluster, has_push, keeps_adapter, log
+from .bridged_manager import is_queue
 from .replaced_manager import choose_route
 
 NAMES = ("RedisManager", "KombuManager", "KafkaManager", "ZmqManager", "AsyncRedisManager", "AsyncAioPikaManager")
@@ -22,8 +23,8 @@ CALLS["can_disconnect"] = "disconnect"
 # The members of managers that exist only with a connection to the queue.
 CONNECTION_MEMBERS = ("redis", "pubsub", "connected", "thread", "producer", "consumer", "publisher_connection")
 UNREAD_QUEUE = (
-    "%s publishes to a queue that Flotilla does not read, so no client of the cluster would get this. Use "
-    "flotilla_socketio.Emitter in its place. During a migration, set FLOTILLA_ADAPTER=keep"
+    "%s publishes to a queue that the workers may no longer read. Use flotilla_socketio.Emitter in its place. If all "
+    "workers still have the queue, you can also run this job without FLOTILLA_URL and FLOTILLA_PUSH_URL"
 )
 
 
@@ -67,7 +68,9 @@ class ManagerMembers:
 class UnusedQueue(ManagerMembers):
     """For a server on the cluster. A job may also use it, without `write_only`."""
 
-    def __init__(self, emitter: Emitter | AsyncEmitter) -> None:
+    def __init__(self, emitter: Emitter | AsyncEmitter, create_original: Callable[[], object]) -> None:
+        self._create_original = create_original
+
         def routed(name: str) -> Callable[..., object]:
             def call(*args: object, **options: object) -> Any:
                 return getattr(choose_route(self, emitter, options), name)(*args, **options)
@@ -96,13 +99,25 @@ def attach(manager: Any, server: Any) -> None:
         vars(manager).update(_flotilla_server=server, rooms=server.manager.rooms)
         vars(manager)["server"] = vars(manager).get("server") or server
         base = next(kind for kind in MANAGERS.values() if isinstance(manager, kind))
-        hooks = (*CALLS, "connect", "initialize")
+        hooks = (*CALLS, "connect")
         if names := [name for name in hooks if getattr(type(manager), name) is not getattr(base, name)]:
             log.warning(
                 "the server does not call %s of %s, because the cluster replaces it. Move that code into your handlers",
                 ", ".join(names),
                 type(manager).__name__,
             )
+
+
+def manager_for_reading(given: Any) -> Any:
+    """Returns a new manager for the same queue as `given`, or `None` if `given` reads no queue."""
+    if isinstance(given, UnusedQueue):
+        return given._create_original()
+    if not is_queue(given) or given.write_only:
+        return None
+    # `copy.copy` would call `__new__`, and an own listener or `guard_publish` belongs to the given object.
+    manager = object.__new__(type(given))
+    vars(manager).update({name: value for name, value in vars(given).items() if name not in ("thread", "_publish")})
+    return manager
 
 
 def replaces_queues() -> bool:
@@ -124,7 +139,7 @@ def stand_in(original: type) -> type:
         if cls.__bases__ != (original,) or not replaces_queues() or not (is_write_only or has_cluster()):
             return object.__new__(cls)
         emitter = new_emitter(options.get("json"))
-        manager = emitter if is_write_only else UnusedQueue(emitter)
+        manager = emitter if is_write_only else UnusedQueue(emitter, functools.partial(original, *args, **options))
         manager._take_options(original, args, options)
         return manager
 

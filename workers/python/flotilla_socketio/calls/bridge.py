@@ -28,6 +28,7 @@ from flotilla_worker.sockets.recovery_checks import RecoveryChecks
 from flotilla_worker.standby.role import Role
 
 from ..adapters.kept_manager import NO_QUEUE, KeptManager
+from ..adapters.queue_reader import QueueReader, open_reader
 from ..data.private_keys import PrivateKeys
 from ..data.sessions import Session
 from ..handshakes.handshakes import Handshakes
@@ -124,6 +125,8 @@ class Bridge:
         # One item for each call of an event's handler that waits for a confirmation.
         self.waiting_events: list[RunningEvent] = []
         self.kept: KeptManager | None = None
+        self.queue_reader: QueueReader | None = None
+        self._replaced_queue: object = None
         self._dispatcher: Dispatcher | None = None
         self._asks = itertools.count(1)
         self._changed_namespace = "/"
@@ -135,6 +138,18 @@ class Bridge:
         if self.is_serving:
             self.kept.listen()
 
+    def replace_queue(self, manager: object) -> None:
+        """The queue is read only once the server serves clients, so a job that imports it does not connect."""
+        self._replaced_queue, self.queue_reader = manager, None
+        if self.is_serving:
+            self._read_queue()
+
+    def _read_queue(self) -> None:
+        with self.registry.lock:
+            self.queue_reader = self.queue_reader or open_reader(self, self._replaced_queue)
+            if self.queue_reader:
+                self.queue_reader.listen()
+
     def prepare_link(self) -> None:
         """Called before the first link. Raises `ConfigurationError`."""
         check_serializer(self.server.packet_class)
@@ -145,6 +160,8 @@ class Bridge:
             self.kept.listen()
         elif keeps_adapter():
             raise ConfigurationError(NO_QUEUE)
+        else:
+            self._read_queue()
 
     def note_start(self) -> None:
         self.is_started, self.has_ended = True, False
@@ -225,10 +242,15 @@ class Bridge:
         return self._dispatcher is not None
 
     @property
+    def holds_sockets(self) -> bool:
+        """Whether there is a link whose sockets have not been released to other workers."""
+        dispatcher = self._dispatcher
+        return dispatcher is not None and not dispatcher.has_let_go
+
+    @property
     def has_single_key(self) -> bool:
         """With the placement "single": whether this worker is the active one."""
-        dispatcher = self._dispatcher
-        return dispatcher is not None and self.outbound.role is Role.ACTIVE and not dispatcher.has_let_go
+        return self.holds_sockets and self.outbound.role is Role.ACTIVE
 
     def ask_workers(self, event: str, callback: Callable[..., object]) -> None:
         """`callback` gets the answer of each other worker. Without a link, nothing happens."""
@@ -317,16 +339,19 @@ class Bridge:
         offset_namespace = sockets[0].namespace if sockets and not callback else None
         packet = Packet(self.encode((event, *arguments(data)), offset_namespace), callback, 0)
         with self.registry.lock:
-            self._send_to_own(sockets, rooms, skip, packet)
+            # A `send` frame follows a socket to its next worker, which reads the same queue.
+            self._send_to_own(sockets, rooms, skip, packet, min_shared=1)
 
-    def _send_to_own(self, sockets: list[Socket], rooms: list[str], skip: list[str], packet: Packet) -> None:
+    def _send_to_own(
+        self, sockets: list[Socket], rooms: list[str], skip: list[str], packet: Packet, min_shared: int = 2
+    ) -> None:
         """Lets the connected sockets share a frame. It must not list their ids: other sockets can be in those rooms."""
         sockets = [socket for socket in sockets if socket.sid not in skip and not socket.outbox.is_closed]
         early = [socket for socket in sockets if socket.holds]
         excepted = {*skip, *(socket.sid for socket in early)}
         caller = current.get()
         if (
-            len(sockets) - len(early) > 1
+            len(sockets) - len(early) >= min_shared
             and not packet.callback
             # A frame that waits for the caller's connect would select its recipients too late.
             and not (caller and caller.holds)

@@ -1,6 +1,5 @@
 """Chooses the one server of a process that uses the cluster."""
 
-import contextlib
 import logging
 import multiprocessing
 import os
@@ -10,7 +9,7 @@ from typing import Any, NoReturn
 from flotilla_worker import ConfigurationError
 from flotilla_worker.standby.takeover import STARTUP_FAILURE
 
-from ..settings import log
+from ..settings import log, print_notice
 
 # These reloaders start a process again after `STARTUP_FAILURE`. By the module of each: the variable of its child.
 RELOADERS = {"django.utils.autoreload": "RUN_MAIN", "werkzeug": "WERKZEUG_RUN_MAIN", "bottle": "BOTTLE_CHILD"}
@@ -44,13 +43,7 @@ def has_handlers() -> bool:
 
 
 def announce(reason: str) -> None:
-    """Python hides the level `INFO` by default."""
-    line = f"this process becomes a worker, because {reason}. FLOTILLA_ROLE=job prevents that"
-    if log.hasHandlers() and log.isEnabledFor(logging.INFO):
-        log.info("%s", line)
-    elif sys.stderr and log.isEnabledFor(logging.WARNING):
-        with contextlib.suppress(OSError, ValueError):
-            sys.stderr.write(f"Flotilla: {line}\n")
+    print_notice(f"this process becomes a worker, because {reason}. FLOTILLA_ROLE=job prevents that")
 
 
 def is_supervised() -> bool:

@@ -1,0 +1,159 @@
+// Creates the application's adapter for a worker that only reads broadcasts. The Redis adapters subscribe in their
+// constructors, also to the channels by which servers count each other, and leave a failed subscription unhandled.
+"use strict";
+
+const { EventEmitter } = require("node:events");
+const { printOnce } = require("../warnings");
+
+/** The methods of ioredis and node-redis, such as `psubscribe` and `sUnsubscribe`. */
+const SUBSCRIPTION_METHOD = /^[ps]?(un)?subscribe$/i;
+const STREAMS_UTIL_FILE = /[\\/]@socket\.io[\\/]redis-streams-adapter[\\/]dist[\\/]util\.js$/;
+
+/** @type {WeakMap<object, object>} the result of `guard` for each Redis client */
+const guardedClients = new WeakMap();
+/** @type {WeakSet<object>} */
+const patchedUtils = new WeakSet();
+/** @type {Set<string>} the channels for queries that an adapter is about to subscribe to */
+const queryChannels = new Set();
+/** @type {Set<string>} the `uid` of each Streams adapter that is about to subscribe. Its private channel ends with it */
+const streamReaders = new Set();
+
+/** @param {any} error */
+function warnOfFailure(error) {
+  printOnce(
+    "adapter failure",
+    `Your adapter cannot receive broadcasts (${error?.message || error?.code || error}), so emits that other services ` +
+      "publish there do not reach clients until it can. If no service does that, remove the adapter",
+  );
+}
+
+/** @param {any} client of Redis */
+function watchErrors(client) {
+  if (client?.on && !client.listeners?.("error").includes(warnOfFailure)) client.on("error", warnOfFailure);
+}
+
+/**
+ * Returns a Redis client that skips the channels for queries, and subscribes to the others once Redis is reachable.
+ * @param {any} client
+ */
+function guard(client) {
+  /** @type {Map<string, () => void>} the subscriptions that wait for a connection, by their channels */
+  const waiting = new Map();
+  /** @type {Set<unknown>} */
+  const channels = new Set();
+
+  /** @type {(name: string, args: unknown[]) => Promise<void>} */
+  async function subscribe(name, args) {
+    const names = [args[0]].flat();
+    if (names.some((channel) => queryChannels.delete(String(channel)))) return;
+    for (const channel of names) channels.add(channel);
+    const retry = () => waiting.set(String(names), () => subscribe(name, args));
+    try {
+      // In the offline queue of ioredis, a command would delay the application's `quit()`, and could fail the ready check.
+      if (client.status && client.status !== "ready") {
+        retry();
+        if (client.status === "wait") await client.connect();
+      } else await client[name](...args);
+    } catch (error) {
+      if (client.status !== "end") warnOfFailure(error);
+      if (channels.has(names[0])) retry();
+    }
+  }
+
+  /** @type {(name: string, args: unknown[]) => Promise<void>} */
+  async function unsubscribe(name, args) {
+    const known = [args[0]].flat().filter((channel) => channels.delete(channel));
+    if (known.length === 0 || waiting.delete(String(known))) return;
+    // The application may have closed the client already.
+    await Promise.try(() => client[name](...args)).catch(() => {});
+  }
+
+  client.on("ready", () => {
+    const attempts = [...waiting.values()];
+    waiting.clear();
+    for (const attempt of attempts) attempt();
+  });
+  return new Proxy(client, {
+    get(_target, name) {
+      const member = client[name];
+      if (typeof member !== "function" || name === "constructor") return member;
+      const method = SUBSCRIPTION_METHOD.exec(String(name));
+      if (!method) return member.bind(client);
+      return (/** @type {unknown[]} */ ...args) => (method[1] ? unsubscribe : subscribe)(method[0], args);
+    },
+  });
+}
+
+/**
+ * Intercepts the Redis clients that an adapter's constructor stores, before it uses them.
+ * @param {any} adapter whose constructor has just begun
+ */
+function guardClients(adapter) {
+  /** @type {(name: string, wrap: (value: any) => unknown) => void} */
+  function intercept(name, wrap) {
+    if (name in adapter) return;
+    Object.defineProperty(adapter, name, {
+      configurable: true,
+      set(value) {
+        Object.defineProperty(adapter, name, { value: wrap(value), writable: true, enumerable: true });
+      },
+    });
+  }
+  intercept("requestChannel", (channel) => {
+    queryChannels.add(channel);
+    return channel;
+  });
+  intercept("pubClient", (client) => {
+    watchErrors(client);
+    return client;
+  });
+  intercept("subClient", (client) => {
+    watchErrors(client);
+    return client?.on ? guardedClients.getOrInsertComputed(client, guard) : client;
+  });
+  // This listener prints each error of a client that has no other listener.
+  intercept("friendlyErrorHandler", () => () => {});
+}
+
+/** The Streams adapter keeps its subscriber private. It subscribes only for queries, and a moment after its constructor. */
+function guardStreamsAdapters() {
+  for (const [file, module] of Object.entries(require.cache ?? {})) {
+    if (!STREAMS_UTIL_FILE.test(file) || !module || patchedUtils.has(module)) continue;
+    patchedUtils.add(module);
+    for (const name of ["SUBSCRIBE", "SSUBSCRIBE"]) {
+      const original = module.exports[name];
+      /** @type {(client: unknown, channels: string[], listener: unknown) => void} */
+      module.exports[name] = (client, channels, listener) =>
+        [channels].flat().some((channel) => streamReaders.delete(String(channel.split("#").at(-2))))
+          ? watchErrors(client)
+          : original(client, channels, listener);
+    }
+  }
+}
+
+/**
+ * @param {any} OldAdapter the argument of `io.adapter()`, which is usually a function that hides its clients
+ * @param {object} namespace
+ */
+function createSubscriber(OldAdapter, namespace) {
+  // Each adapter is an EventEmitter, so this hook is the first code that sees the new object.
+  /** @type {any} */
+  const emitters = EventEmitter;
+  const { init } = emitters;
+  emitters.init = function (/** @type {unknown[]} */ ...args) {
+    if (this.broadcast) guardClients(this);
+    return init.apply(this, args);
+  };
+  try {
+    const adapter = new OldAdapter(namespace);
+    if (adapter.constructor.name === "RedisStreamsAdapter") {
+      guardStreamsAdapters();
+      streamReaders.add(adapter.uid);
+    }
+    return adapter;
+  } finally {
+    emitters.init = init;
+  }
+}
+
+module.exports = { createSubscriber, warnOfFailure };
