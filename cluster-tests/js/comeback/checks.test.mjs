@@ -85,7 +85,8 @@ const CASES = {
   },
   missedTick: {
     "a member misses a tick": (bad) => [order("join", "busy"), wait, ticks(bad ? [1, 3] : [1, 2])],
-    "a fault of one node costs a tick": (bad) => [order("join", "busy"), wait, ticks([1]), cut("n1>n2,n3>n1"), cut(bad ? "n1" : "n2"), ticks([3])],
+    "a lost quorum costs a tick": (bad) => [order("join", "busy"), wait, ticks([1]), cut("n1>n2,n3>n1"), cut("n2"), ticks([bad ? 3 : 2])],
+    "a socket misses an emit on its old object": (bad) => [wait, ticks([1], "w1/1"), reconnect("ann"), ticks([bad ? 3 : 2], "w1/1")],
   },
   forgotten: {
     "a recovery loses the data of a join": (bad) => [ask("join", { room: "doc" }, { count: 1, changesRooms: bad }), reconnect("ann"), ask("echo", {}, { count: 1 })],

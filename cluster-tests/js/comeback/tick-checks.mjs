@@ -1,4 +1,4 @@
-// The rule for the numbered ticks that a timer of each worker broadcasts. No I/O and no clock.
+// The rule for the numbered ticks that a timer of each worker broadcasts, or emits on a socket object. No I/O and no clock.
 
 import { roomsOf, troublesAround } from "./history.mjs";
 import { MAX_AGE } from "./setups.mjs";
@@ -35,8 +35,8 @@ export const TICK_RULES = {
     }
   },
 
-  /** While the cluster has a quorum, a socket misses no tick, unless its worker loses its placement keys. */
-  *missedTick(story, { placement }) {
+  /** A socket misses no tick, unless its worker loses its placement keys. The last release has further exceptions. */
+  *missedTick(story, { placement, releasedNodes, releasedWorkers }) {
     if (placement) return;
     for (const socket of story.tabs.flatMap(({ sockets }) => sockets)) {
       const decider = roomsOf(story, socket);
@@ -47,7 +47,9 @@ export const TICK_RULES = {
         if (!(tick.number > before?.number + 1)) continue;
         // A recovery delivers a tick this long after its emit.
         const from = Math.max(before.at - MAX_AGE, socket.settled + 0.001);
-        if (decider("busy", from, tick.at)?.isIn && keepsQuorum(troublesAround(story, before.at, tick.at)))
+        const isForSocket = tick.process.includes("/");
+        const isDue = isForSocket ? !releasedNodes && !releasedWorkers : decider("busy", from, tick.at)?.isIn;
+        if (isDue && (!releasedNodes || keepsQuorum(troublesAround(story, before.at, tick.at))))
           yield [
             socket.tab.name,
             `lacks the ticks of ${tick.process} between ${before.number} and ${tick.number}`,

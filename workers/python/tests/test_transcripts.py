@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from flotilla_worker.calls.handler_runs import Run, run_context
 from flotilla_worker.calls.outbound import Outbound
 from flotilla_worker.link import payload
 from flotilla_worker.link.outbox import Outbox
@@ -24,12 +25,15 @@ class Player:
         self.outbound = Outbound(True, log)
         self.link = None
         self.sockets = {}
+        self.runs = {}
+        self.done = 0
 
     def take_frames(self):
-        messages = self.link.take_messages(0) if self.link else []
+        messages = self.link.take_messages(self.done) if self.link else []
+        self.done = 0
         frames, words = [], []
         for item in [item for message, _size in messages for item in json.loads(message[0])[1:]]:
-            words += [item] if isinstance(item, int) else item[:-1]
+            words += [item] if isinstance(item, int) else item[:-1] or item
             if isinstance(item, list):
                 frames.append(" ".join(",".join(word) if isinstance(word, list) else str(word) for word in words))
                 words = []
@@ -43,6 +47,7 @@ class Player:
             [name, *([number] if number else []), step[name], "x" * step.get("mebibytes", 0) * 2**20]
         )
         kind = getattr(payload, step.get("kind", CALLS[name]).upper())
+        run_context.set(self.runs.get(step.get("run")))
         self.outbound.send(payload.Payload(text, (), kind, self.sockets.get(number)), step.get("immediate", False))
 
     def play(self, step):
@@ -57,6 +62,13 @@ class Player:
                 outbound.begin_link(welcome, self.link)
             case "settled", sequence:
                 outbound.acknowledge(sequence)
+            case "begin", name:
+                self.runs[name] = Run(step.get("local", False), 0, is_running=True)
+                outbound.follow(self.runs[name])
+            case "return", name:
+                self.runs[name].is_running = False
+            case "done", _:
+                self.done = 1
             case "fenced", _:
                 outbound.fence()
             case "lose link", _:

@@ -18,6 +18,7 @@ io.on("connection", (socket) => {
   socket.on("work", async (calls) => {
     socket.join(["paid", "lobby"]);
     socket.emit("began");
+    console.log("waiting");
     await once(process, "SIGUSR2");
     for (const [name, argument] of calls) actions[name](argument);
     console.log("called");

@@ -25,6 +25,7 @@ def say(text):
 
 
 async def work(calls, actions):
+    say("waiting")
     while not signals:  # noqa: ASYNC110
         await asyncio.sleep(0.01)
     for name, argument in calls:
@@ -101,6 +102,7 @@ def run_server():
         for room in ("paid", "lobby"):
             sio.enter_room(sid, room)
         sio.emit("began", to=sid)
+        say("waiting")
         while not signals:
             sio.sleep(0.01)
         for name, argument in calls:

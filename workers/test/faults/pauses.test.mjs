@@ -44,16 +44,31 @@ test("without a quorum, only the acks of events with calls wait, and no call is 
   // The first event is older than the node's verdict on the quorum. The second one shares a batch with a plain one.
   async function countAndEcho({ client, received }) {
     client.emit("count", 1, () => received.push("ack 1"));
-    await until("the ack of a later event", () => client.timeout(500).emitWithAck("echo", true).catch(() => false));
+    await until("the ack of a later event", () =>
+      client
+        .timeout(500)
+        .emitWithAck("echo", true)
+        .catch(() => false),
+    );
     client.emit("count", 2, () => received.push("ack 2"));
     assert.equal(await ask(client, "echo", 7), 7);
   }
   await Promise.all(clients.map(countAndEcho));
-  assert.deepEqual(clients.map(({ received }) => received), [[], []]);
+  assert.deepEqual(
+    clients.map(({ received }) => received),
+    [[], []],
+  );
   for (const other of paused) other.child.kill("SIGCONT");
   for (const { received } of clients) {
-    await until("both acks", () => received.includes("ack 1") && received.includes("ack 2"), () => received);
-    assert.deepEqual(received.filter((it) => !it.startsWith("ack")), ["own 1", "room 1", "own 2", "room 2"]);
+    await until(
+      "both acks",
+      () => received.includes("ack 1") && received.includes("ack 2"),
+      () => received,
+    );
+    assert.deepEqual(
+      received.filter((it) => !it.startsWith("ack")),
+      ["own 1", "room 1", "own 2", "room 2"],
+    );
     for (const number of [1, 2]) assert.ok(received.indexOf(`ack ${number}`) > received.indexOf(`room ${number}`));
   }
 });

@@ -5,7 +5,8 @@ import { createConnection, createServer } from "node:net";
 import { pipeline } from "node:stream";
 
 /**
- * Resolves to the proxy's `address`, and to `cut`, which breaks its open connections.
+ * Resolves to the proxy's `address`, to `cut`, which breaks its open connections, and to `stall`, after which the
+ * target gets no more of their bytes.
  * @param {import("node:test").TestContext} t
  * @param {(client: import("node:net").Socket) => string | undefined} chooseTarget returns an address, or nothing to refuse
  * @param {() => import("node:stream").Transform[]} [filters] for the bytes from the target of one connection
@@ -24,6 +25,7 @@ export async function startProxy(t, chooseTarget, filters = () => []) {
   await once(server, "listening");
   return {
     address: `127.0.0.1:${server.address().port}`,
+    stall: () => clients.forEach((client) => client.unpipe()),
     cut: () => clients.forEach((client) => client.destroy()),
   };
 }

@@ -3,6 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { Run, runContext } from "../../node/lib/calls/handler-runs.js";
 import { Kind, Outbound } from "../../node/lib/calls/outbound.js";
 import transcripts from "./transcripts.json" with { type: "json" };
 
@@ -21,9 +22,11 @@ class Player {
   warnings = [];
   outbound = new Outbound(true, (message) => this.warnings.push(message));
   sockets = new Map();
+  runs = new Map();
 
   write = (frame, _attachments, sequence) => {
-    this.frames.push([...(sequence ? [sequence] : []), ...JSON.parse(frame).slice(0, -1)].join(" "));
+    const [kind, ...fields] = JSON.parse(frame);
+    this.frames.push([...(sequence ? [sequence] : []), kind, ...fields.slice(0, -1)].join(" "));
     return frame.length;
   };
 
@@ -33,7 +36,9 @@ class Player {
       this.sockets.set(number, { namespace: "/", id: `s${number}`, claim: "claim", link: this.link });
     if (this.link) this.link.isImmediate = immediate;
     const frame = JSON.stringify([name, ...(number ? [number] : []), step[name], "x".repeat(mebibytes * 2 ** 20)]);
-    this.outbound.send(frame, [], Kind[kind.toUpperCase()], this.sockets.get(number));
+    runContext.run(this.runs.get(step.run), () =>
+      this.outbound.send(frame, [], Kind[kind.toUpperCase()], this.sockets.get(number)),
+    );
   }
 
   play(step) {
@@ -44,6 +49,12 @@ class Player {
       hello: () => assert.partialDeepStrictEqual(outbound.nextHello(), value),
       welcome: () => outbound.beginLink(value, (this.link = { isOpen: true, write: this.write })),
       settled: () => outbound.acknowledge(value),
+      begin: () => {
+        this.runs.set(value, Object.assign(new Run(step.local ?? false), { isRunning: true }));
+        outbound.follow(this.runs.get(value));
+      },
+      return: () => (this.runs.get(value).isRunning = false),
+      done: () => this.write('["done",1]', [], outbound.numberDone()),
       fenced: () => outbound.fence(),
       "lose link": () => {
         this.link.isOpen = false;

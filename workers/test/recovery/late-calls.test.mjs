@@ -23,7 +23,7 @@ const CALLS = [
 const HEARD = ["first", "free", "lobby", "guest", "last"];
 
 /** Starts a worker behind a proxy for the first node, and a client of the last node whose handler waits. */
-async function start(t, cluster, MODE, FLOTILLA_HANDOVER, calls) {
+async function start(t, cluster, MODE, FLOTILLA_HANDOVER, calls, isStalled = false) {
   const [first] = cluster.nodes;
   const proxy = await startProxy(t, () => new URL(first.workersUrl).host);
   const app = path(MODE === "node" ? "test/apps/late-calls.js" : "test/apps/late_calls.py");
@@ -33,9 +33,15 @@ async function start(t, cluster, MODE, FLOTILLA_HANDOVER, calls) {
   await untilWorkers(cluster.nodes, 1);
   const heard = [];
   const client = (await connect(t, cluster.nodes.at(-1).url)).on("said", (text) => heard.push(text));
-  await next(client.emit("work", calls), "began");
-  // The node has the `done` of "work" when this is answered, so no worker gets that event again.
-  await ask(client, "rooms");
+  if (isStalled) {
+    await ask(client, "rooms");
+    proxy.stall();
+    client.emit("work", calls);
+  } else {
+    await next(client.emit("work", calls), "began");
+    // The node has the `done` of "work" when this is answered, so no worker gets that event again.
+    await ask(client, "rooms");
+  }
   const says = (text) => worker.until(text, () => worker.output.includes(`${text}\n`));
   const resume = () => worker.child.kill("SIGUSR2") && says("called");
   async function assertOutcome() {
@@ -48,7 +54,7 @@ async function start(t, cluster, MODE, FLOTILLA_HANDOVER, calls) {
     assert.deepEqual((await ask(client, "rooms")).sort(), ["free", "lobby"]);
     assert.doesNotMatch(worker.output, /node.* reports|dropped|Traceback/);
   }
-  return { client, proxy, says, resume, assertOutcome };
+  return { client, worker, proxy, says, resume, heard, assertOutcome };
 }
 
 describe("calls after an await", { concurrency: 1 }, () => {
@@ -95,6 +101,20 @@ describe("calls after an await", { concurrency: 1 }, () => {
         await says("ended");
         const [reason] = await Promise.all([next(client, "disconnect"), resume()]);
         assert.equal(reason, "io server disconnect");
+      });
+    }
+    for (const mode of ["node", "worker", "asgi", "threading", "gevent"]) {
+      await t.test(`${mode}: once, if the event runs again because its done was lost`, async (t) => {
+        const calls = CALLS.filter(([name]) => name !== "leave").filter(([, room]) => room !== "paid");
+        const { client, worker, proxy, says, resume, heard } = await start(t, cluster, mode, "seamless", calls, true);
+        const count = (text) => worker.output.split(`${text}\n`).length - 1;
+        await says("waiting");
+        proxy.cut();
+        await worker.until("the second run", () => count("waiting") === 2);
+        await resume();
+        await worker.until("the calls of both runs", () => count("called") === 2);
+        await ask(client, "rooms");
+        assert.deepEqual(heard, HEARD);
       });
     }
   });

@@ -91,8 +91,20 @@ chat.use(async (socket, next) => {
   next();
 });
 
+/** Each socket object gets numbered ticks, which go on for a while after it has ended in this worker. */
+const series = new Map();
+let seriesCount = 0;
+
+function tickSockets() {
+  for (const [socket, own] of series) {
+    socket.emit("tick", { process: own.process, number: (own.number += 1) });
+    if (!socket.connected && (own.afterEnd += 1) === 12) series.delete(socket);
+  }
+}
+
 chat.on("connection", async (socket) => {
   mark(socket, "online");
+  series.set(socket, { process: `${worker}/${(seriesCount += 1)}`, number: 0, afterEnd: 0 });
   socket.on("disconnect", (reason) => mark(socket, "offline", { reason }));
   const { user, team } = socket.handshake.query;
   socket.data.user = user;
@@ -118,5 +130,6 @@ chat.on("connection", async (socket) => {
 
 let ticks = 0;
 setInterval(() => existsSync("ticking") && chat.to("busy").emit("tick", { process: worker, number: (ticks += 1) }), 250).unref();
+setInterval(() => existsSync("ticking") && tickSockets(), 500).unref();
 
 http.listen(Number(PORT), "127.0.0.1");

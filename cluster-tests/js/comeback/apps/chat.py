@@ -8,7 +8,7 @@ import asyncio  # noqa: E402
 import itertools  # noqa: E402
 import json  # noqa: E402
 import os  # noqa: E402
-from collections.abc import Callable  # noqa: E402
+from collections.abc import Callable, Iterator  # noqa: E402
 from pathlib import Path  # noqa: E402
 from urllib.parse import parse_qsl  # noqa: E402
 
@@ -18,6 +18,9 @@ import uvicorn  # noqa: E402
 WORKER = os.environ["FLOTILLA_WORKER_NAME"]
 NAMESPACE = os.environ["NAMESPACE"]
 streams = itertools.count()
+series_names = itertools.count()
+# For each socket: the name of its numbered ticks, and their numbers. They go on for a while after it has ended here.
+series: dict[str, tuple[str, Iterator[int]]] = {}
 
 
 def mark(sid: str, state: str, **details: str | None) -> None:
@@ -44,6 +47,7 @@ class Chat(socketio.AsyncNamespace):
         query = dict(parse_qsl(environ["QUERY_STRING"]))
         await log_in(sid, query.get("guest"))
         mark(sid, "online")
+        series[sid] = (f"{WORKER}/{next(series_names)}", itertools.count(1))
         await self.save_session(sid, {"user": query["user"]})
         if "token" not in (auth or {}):
             await self.enter_room(sid, query["team"])
@@ -87,6 +91,8 @@ class Chat(socketio.AsyncNamespace):
 
     async def on_disconnect(self, sid: str, reason: str) -> None:
         mark(sid, "offline", reason=reason)
+        if sid in series:
+            series[sid] = (series[sid][0], itertools.islice(series[sid][1], 24))
         session = await self.get_session(sid)
         await self.emit("left", session["user"], to="busy")
 
@@ -102,6 +108,15 @@ async def tick() -> None:
     while await asyncio.sleep(0.25, result=True):
         if os.path.exists("ticking"):  # noqa: ASYNC240 (another process starts and stops the ticks)
             await sio.emit("tick", {"process": WORKER, "number": next(numbers)}, to="busy", namespace=NAMESPACE)
+            await tick_sockets()
+
+
+async def tick_sockets() -> None:
+    for sid, (name, numbers) in [*series.items()]:
+        if number := next(numbers, 0):
+            await sio.emit("tick", {"process": name, "number": number}, to=sid, namespace=NAMESPACE)
+        elif series[sid][0] == name:
+            del series[sid]
 
 
 def start_ticks() -> None:

@@ -178,8 +178,21 @@ impl<'a> Application<'a> {
 
     /// How a call on a later link names an open socket.
     pub(super) fn name_of(&self, socket: &Value) -> Option<Value> {
+        if socket.is_array() {
+            return Some(socket.clone());
+        }
         let known = self.sockets.get(&number(socket)).filter(|it| it.phase == SocketPhase::Open)?;
         Some(json!([known.connect[4], known.connect[3], known.connect[11]["claim"]]))
+    }
+
+    /// The number and the name of each.
+    pub(super) fn open_talkers(&self) -> Vec<(Value, Value)> {
+        let has_talkers = self.setup.clients == ClientKind::TalkersAndVisitors;
+        let talkers =
+            self.sockets.values().filter(|it| has_talkers && it.connect[6]["banned"].is_null());
+        talkers
+            .filter_map(|it| Some((it.connect[1].clone(), self.name_of(&it.connect[1])?)))
+            .collect()
     }
 
     fn reject(&self, frame: &Value) {

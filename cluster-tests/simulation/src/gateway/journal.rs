@@ -37,6 +37,8 @@ struct Entries {
     serving: BTreeMap<usize, Duration>,
     /// The last tick of each worker's timer.
     ticks: [usize; WORKERS.len()],
+    /// The last step of each series in `late_calls.rs`.
+    series: Vec<usize>,
     last_ask: u64,
     /// The link and the kind of each ask that has not ended.
     open_asks: BTreeMap<u64, (String, String)>,
@@ -66,6 +68,8 @@ struct Connection {
     heard: Vec<(Label, String)>,
     /// The last tick that it has got from each worker, or 0.
     ticks: [usize; WORKERS.len()],
+    /// The last step that it has got of each series.
+    steps: BTreeMap<usize, usize>,
 }
 
 impl Journal {
@@ -276,6 +280,28 @@ impl Journal {
         }
     }
 
+    pub(super) fn begin_series(&self) -> usize {
+        let series = &mut self.lock().series;
+        series.push(0);
+        series.len() - 1
+    }
+
+    /// The number of the next step, unless the run is ending.
+    pub(super) fn step_series(&self, id: usize) -> Option<usize> {
+        let mut entries = self.lock();
+        (entries.stage < Stage::Quiet).then(|| {
+            entries.series[id] += 1;
+            entries.series[id]
+        })
+    }
+
+    pub(super) fn hear_step(&self, own: usize, (id, step): (usize, usize), may_miss: bool) {
+        let last = self.lock().connections[own].steps.insert(id, step).unwrap_or(0);
+        if step <= last || (step != last + 1 && !may_miss) {
+            self.violate(format!("{own} got step {step} of series {id} after step {last}"));
+        }
+    }
+
     /// A node without a lease stops waiting for its log, so an ack may overtake its emit there
     /// (docs/guarantees.md). All clients that stay must hear the emit in any case.
     pub(super) fn ack(&self, own: usize, number: usize, has_lease: bool) {
@@ -310,7 +336,7 @@ impl Journal {
     }
 
     pub(super) fn check_talkers(&self, has_placement: bool) {
-        let Entries { connections, violations, ticks, .. } = &mut *self.lock();
+        let Entries { connections, violations, ticks, series, .. } = &mut *self.lock();
         for (own, connection) in connections.iter().enumerate() {
             let mut last_numbers = BTreeMap::new();
             for ((sender, number), _) in &connection.heard {
@@ -328,6 +354,11 @@ impl Journal {
             }
             if connection.ticks != *ticks && !has_placement {
                 violations.push(format!("{own} missed the ticks after {:?}", connection.ticks));
+            }
+            for (id, step) in connection.steps.iter().filter(|_| !has_placement) {
+                if *step != series[*id] {
+                    violations.push(format!("{own} missed series {id} after step {step}"));
+                }
             }
             let heard: BTreeSet<Label> = connection.heard.iter().map(|(label, _)| *label).collect();
             for (sender, other) in connections.iter().enumerate() {

@@ -4,7 +4,8 @@
 //! 2. A machine is cut off twice, for a time from a sixth to twice the lease, and sometimes in the
 //!    middle of such an operation.
 //! 3. The link of a worker breaks, while its node is cut off for a moment.
-//! 4. All clients leave. Each ask must end, and nothing may remain of the sockets.
+//! 4. In some runs, the quorum is lost for longer than replies wait for it.
+//! 5. All clients leave. Each ask must end, and nothing may remain of the sockets.
 //!
 //! The seed chooses the machines, the times, the [`Setup`], and the frames of the workers.
 //! [`user_faults`] and [`slices`] run the same nodes and workers with other clients and faults.
@@ -12,6 +13,7 @@
 mod application;
 mod journal;
 mod kept_calls;
+mod late_calls;
 mod process;
 mod slices;
 mod subscribers;
@@ -94,6 +96,7 @@ struct Setup {
     /// Talkers send fast, so that events are under way at each step of a handover.
     is_busy: AtomicBool,
     skips_middlewares: bool,
+    loses_quorum: bool,
     journal: Journal,
     deployments: [Notify; WORKERS.len()],
     node_stops: [Notify; MACHINES],
@@ -143,6 +146,7 @@ pub fn serve_clients(seed: u64, cuts_move: bool, bug: Option<GatewayBug>) -> Ser
         workers_move: !seed.is_multiple_of(7) || cuts_move,
         workers_return: seed.is_multiple_of(5) && !cuts_move,
         postpones_move: cuts_move.into(),
+        loses_quorum: seed % 3 == 1,
         skips_middlewares: draw.below(2) == 0,
         ..Setup::default()
     });
@@ -208,6 +212,10 @@ impl Trial<'_> {
         }
         self.break_link()?;
         self.serve_all()?;
+        if self.setup.loses_quorum {
+            self.lose_quorum()?;
+            self.serve_all()?;
+        }
         self.check_talkers()
     }
 
@@ -223,6 +231,15 @@ impl Trial<'_> {
         self.wait(after_ms)?;
         others().for_each(|other| self.sim.release(name(node), other));
         self.wait(600)
+    }
+
+    fn lose_quorum(&mut self) -> Result<(), String> {
+        let pairs = || (0..MACHINES).map(|one| (name(one), name((one + 1) % MACHINES)));
+        pairs().for_each(|(one, other)| self.sim.hold(one, other));
+        let outage_ms = 10_000 + self.draw.below(2000);
+        self.wait(outage_ms)?;
+        pairs().for_each(|(one, other)| self.sim.release(one, other));
+        self.wait(1000)
     }
 
     fn cut_move(&mut self) -> Result<(), String> {

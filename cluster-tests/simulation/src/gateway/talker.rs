@@ -41,6 +41,8 @@ pub(super) async fn talk(connection: &mut Connection, io: &Io, place: usize, set
                     serde_json::from_value(event).expect("the worker's event");
                 if name == "tick" {
                     journal.hear_tick(own, label, setup.has_placement);
+                } else if name == "late" {
+                    journal.hear_step(own, label, setup.has_placement);
                 } else {
                     journal.hear(own, label, link);
                 }

@@ -16,6 +16,7 @@ use turmoil::net::TcpStream;
 
 use super::application::Application;
 use super::kept_calls::KeptCalls;
+use super::late_calls::LateCalls;
 use super::{MACHINES, Setup, WORKER_PORT, WORKERS};
 use crate::machine::name;
 
@@ -54,6 +55,7 @@ pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) ->
     let mut lost_link = Value::Null;
     let mut links = 0;
     let mut calls = KeptCalls::new();
+    let mut late_calls = LateCalls::default();
     loop {
         hello["calls"] = calls.begin_link();
         if let Some(Dialed { stream, frames, .. }) =
@@ -69,6 +71,7 @@ pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) ->
                 preferred,
                 application: Application::new(&setup, worker, name.clone()),
                 calls: &mut calls,
+                late_calls: &mut late_calls,
                 has_immediate_effects: false,
                 phase: LinkPhase::Serving,
                 id: Value::Null,
@@ -86,6 +89,7 @@ pub(super) async fn run(setup: Arc<Setup>, worker: usize, mut machine: usize) ->
                     link.id
                 }
             };
+            late_calls.end_link();
             setup.journal.end_link(&name);
             setup.journal.end_service(worker);
             setup.user_list().remove_worker(worker);
@@ -167,6 +171,7 @@ struct Link<'a> {
     preferred: Option<usize>,
     application: Application<'a>,
     calls: &'a mut KeptCalls,
+    late_calls: &'a mut LateCalls,
     /// Whether the unsent frames answer a message of the node.
     has_immediate_effects: bool,
     phase: LinkPhase,
@@ -276,6 +281,7 @@ impl Link<'_> {
         self.application.finish_middleware();
         if self.phase == LinkPhase::Serving {
             self.application.run_job();
+            self.late_calls.handle_tick(&mut self.application, &self.setup.journal);
         }
         if self.phase == LinkPhase::Drained {
             self.phase = LinkPhase::Releasing;

@@ -3,7 +3,7 @@
 
 /**
  * @typedef {{ heartbeat_ms: number, timeout_ms: number, silence_ms?: number, max_message_bytes: number, max_data_bytes: number }} Limits
- * @typedef {Limits & { node: string, link: string, settled: number, incarnation?: string | null, arrival?: string, port: number, tls: boolean, path: string, proxy_secret: string, settings: Record<string, unknown>, placement?: string | null, takeover?: "restart" | "warn" | null, presence?: boolean, socket_names?: boolean, recovery_window_ms?: number }} Welcome
+ * @typedef {Limits & { node: string, link: string, settled: number, incarnation?: string | null, arrival?: string, port: number, tls: boolean, path: string, proxy_secret: string, settings: Record<string, unknown>, placement?: string | null, takeover?: "restart" | "warn" | null, presence?: boolean, socket_names?: boolean, recovery_window_ms?: number, previous_node_alive?: boolean }} Welcome
  * @typedef {{ check?: "optional" | "required" | null, recovery?: boolean, claim?: string | null }} Login
  * @typedef {Record<string, any>} Json
  *

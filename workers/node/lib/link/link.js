@@ -22,7 +22,7 @@ const { NO_LISTENER } = require("./websocket");
 /** @import { NodeFrame, Welcome, WorkerFrame } from "./frames" */
 /**
  * @typedef {import("./websocket").Failure} Failure
- * @typedef {{ receive(frame: NodeFrame): void, receiveSettings(offer: any): void, isUrgent(frame: NodeFrame): boolean, dropBacklog(backlog: NodeFrame[]): void, finishMessage(): void, noteDropped(): void, checkSilence(): void }} Receiver
+ * @typedef {{ receive(frame: NodeFrame): void, receiveSettings(offer: any): void, isUrgent(frame: NodeFrame): boolean, dropBacklog(backlog: NodeFrame[]): void, finishMessage(): void, noteDropped(): void, checkSilence(): void, worker: { outbound: { isFenced: boolean, numberDone(): number } } }} Receiver
  */
 
 const CLOSE_TIMEOUT_MS = 5000;
@@ -299,7 +299,8 @@ class Link {
       this.#isSliceScheduled = true;
       return void setImmediate(() => this.#beginSlice());
     }
-    if (this.#bytes > this.#maxBytes / 2) this.flush();
+    // Without a quorum, an ack waits for the calls in its message, so each event gets a message of its own.
+    if (this.#bytes > this.#maxBytes / 2 || this.#receiver.worker.outbound.isFenced) this.flush();
     this.step += 1;
     this.#handled += 1;
     this.scheduleFlush();
@@ -422,7 +423,10 @@ class Link {
   flush(last = "") {
     this.step += 1;
     this.#receiver.finishMessage();
-    if (this.#handled > 0) this.#frames += `,["done",${this.#handled}]`;
+    if (this.#handled > 0) {
+      const sequence = this.#receiver.worker.outbound.numberDone();
+      this.#frames += `${sequence > 0 ? `,${sequence}` : ""},["done",${this.#handled}]`;
+    }
     this.#handled = 0;
     this.#frames += last;
     if (this.#frames !== "" || this.#earlierParts.length > 0) this.#sendMessage();

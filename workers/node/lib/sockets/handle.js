@@ -6,6 +6,7 @@ const { keepContext } = require("../link/async-context");
 const { debug } = require("../debug");
 const { CONNECT_EVENT, observeException, reportDropped } = require("./dropped-events");
 const { PacketType } = require("./engine");
+const { Run, runContext } = require("../calls/handler-runs");
 const { Kind } = require("../calls/outbound");
 const { Cause, Origin, Phase, end, enter, gate } = require("./life-cycle");
 const { NO_ATTACHMENTS, encode, payloadBytes } = require("../link/payload");
@@ -380,21 +381,25 @@ class SocketHandle {
   call(handler, self, args, event) {
     let result;
     let hasReturned = false;
+    const mayRepeat = this.link.isImmediate && event !== undefined && event !== CONNECT_EVENT;
+    const run = mayRepeat ? new Run(!this.connection.details.remote) : undefined;
     try {
-      result = handler.apply(self, args);
+      result = run ? runContext.run(run, Reflect.apply, handler, self, args) : handler.apply(self, args);
       hasReturned = true;
     } finally {
       if (!hasReturned && event !== undefined)
         observeException((error) => this.reportDropped("handler_failed", event, error));
     }
-    return result instanceof Promise ? this.#follow(result, event) : result;
+    return result instanceof Promise ? this.#follow(result, event, run) : result;
   }
 
   /**
    * @param {Promise<unknown>} result of a handler
    * @param {unknown} event
+   * @param {Run} [run]
    */
-  #follow(result, event) {
+  #follow(result, event, run) {
+    if (run) this.worker.outbound.follow(Object.assign(run, { isRunning: true }));
     const early = this.dispatcher.stoppedAt === 0 ? 1 : 0;
     const running = { name: event, time: this.link.readAt };
     if (event !== undefined && event !== CONNECT_EVENT) (this.#runningEvents ??= new Set()).add(running);
@@ -403,6 +408,7 @@ class SocketHandle {
     this.dispatcher.runningHandlers += 1;
     /** @param {unknown} [value] */
     const finish = (value) => {
+      if (run) run.isRunning = false;
       this.#runningEvents?.delete(running);
       this.#earlyHandlers -= early;
       this.#runningHandlers -= 1;

@@ -408,6 +408,7 @@ class Dispatcher:
         self.touched.add(socket)
         socket.running_handlers.append(event)
         current_event.set(running := RunningEvent())
+        self.events.enter(number)
         try:
             event, *args = self._bridge.decode([event, *args])
             if event in self._server.reserved_events:

@@ -9,7 +9,8 @@ from concurrent.futures import Future
 from typing import Any
 
 from ..link.frames import Frame
-from ..link.payload import Payload, encode_frame
+from ..link.payload import EFFECT, Payload, encode_frame
+from .handler_runs import calling_run
 from .refusals import ClusterError, NodeWarning
 
 # These asks lie between those of emits, which count from 1, and those of `members`.
@@ -59,6 +60,8 @@ class Confirmations:
 
     def send(self, change: Payload, write: Write) -> Confirmation:
         """Writes the frame of a join or a leave, which has no `ask` yet."""
+        if change.kind == EFFECT and (run := calling_run()) and run.is_repeated:
+            return Confirmation.immediate()
         ask, confirmation = self._add(Confirmation())
         write(Payload(f"{change.text[:-1]},{ask}]", (), change.kind, change.socket))
         return confirmation
@@ -89,7 +92,7 @@ class Confirmations:
         if refusal.ask:
             self._settle(refusal.ask, error)
         elif refusal.code == "NoQuorum":
-            # The node answers a `fetch` even if the change before it has failed.
+            # A node of 0.2.0 answers a `fetch` even if the change before it has failed.
             self.settle_all(error, only_fetches=True)
 
     def note_end_of_link(self) -> None:

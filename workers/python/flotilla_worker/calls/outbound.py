@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..link.payload import EFFECT, REMOVAL, TRANSIENT, Payload, to_json
 from ..standby.role import Role, RoleEvent, next_role
+from .handler_runs import HandlerRuns, Run, calling_run
 from .rules import Caller, Decision, Effect, Target, decide
 
 if TYPE_CHECKING:
@@ -22,8 +23,10 @@ if TYPE_CHECKING:
 MAX_BYTES = 16 * 2**20
 # Removals may exceed the limit by this much, because a lost removal lets a removed user read on.
 RESERVE_BYTES = 4 * 2**20
-FULL = "16 MiB of calls are waiting for a node of FLOTILLA_URL. Further emits and joins are dropped"
-FENCED = "16 MiB of calls are waiting for a node that has no quorum. Further emits and joins may be lost"
+FULL = (
+    "16 MiB of calls are waiting for a node of FLOTILLA_URL that has a quorum. "
+    "Further emits and joins are dropped, and all clients will then get new sockets"
+)
 RESERVE_FULL = "the reserve of 4 MiB for leaves and disconnects is full, too. Further ones may be lost"
 UNACKNOWLEDGED = "emits or changes may be lost, because this worker stops before the cluster has confirmed them"
 NO_LINK = "queued emits or changes are lost, because this worker has no link. List several nodes in FLOTILLA_URL"
@@ -35,6 +38,9 @@ LOST = (
     "an emit or a change is lost, because this worker has stopped and has no link. Without placement, the link stays "
     "from SIGTERM to the exit. Otherwise use an Emitter for such calls"
 )
+GAP = Payload('["gap"]', (), REMOVAL)
+# Keeps the place of a sequence number that is not resent.
+NOTHING = Payload("")
 
 
 def with_socket_name(frame: Payload) -> Payload:
@@ -62,7 +68,7 @@ class Outbound:
         self.lock = threading.RLock()
         self._link: Outbox | None = None
         # The calls that wait for a link or a role.
-        self.held: list[Payload] = []
+        self.held: list[tuple[Payload, Run | None]] = []
         self._held_bytes = 0
         # The bytes of removals beyond the limit, or `None` if no call has met the limit.
         self._used_reserve: int | None = None
@@ -75,8 +81,11 @@ class Outbound:
         self._pid = os.getpid()
         self._process = os.urandom(16).hex()
         self._link_count = self._last_sequence = self._unacknowledged_bytes = 0
-        self._has_link_failed = self._is_fenced = False
+        self._has_link_failed = self.is_fenced = False
         self._unacknowledged = deque[tuple[Payload, int]]()
+        # Whether calls were dropped, and the node does not know that yet.
+        self._has_gap = False
+        self._runs = HandlerRuns()
 
     @property
     def is_linked(self) -> bool:
@@ -88,7 +97,7 @@ class Outbound:
 
     @property
     def is_full(self) -> bool:
-        is_healthy = self.is_linked and not self._is_fenced
+        is_healthy = self.is_linked and not self.is_fenced
         return self._held_bytes + (0 if is_healthy else self._unacknowledged_bytes) > MAX_BYTES
 
     def decide(self, effect: Effect, caller: Caller = "other", target: Target = "cluster") -> Decision:
@@ -99,27 +108,30 @@ class Outbound:
         """Sends or holds a call. Returns false if it was dropped. `is_immediate` is for effects that no job writes."""
         with self.lock:
             link, socket = self._link, frame.socket
+            run = calling_run() if frame.kind == EFFECT else None
+            if run and run.is_repeated:
+                return False
             is_stale = socket is not None and socket.is_stale
             if socket and not is_stale and socket.link.is_closed:
-                return self._add_for_resend(frame)
+                return self._add_for_resend(frame, run)
             decision = "send" if socket and not is_stale else self.decide("emit")
             if decision != "send" or not link:
-                return decision == "hold" and self.hold(frame)
+                return decision == "hold" and self.hold(frame, run)
             # The next worker would repeat an immediate effect, whose `done` cannot leave while the lock is held.
             is_immediate = frame.kind == EFFECT and not is_stale and (is_immediate or link.is_immediate())
-            is_first = self._write(link, frame, TRANSIENT if is_immediate else frame.kind)
+            is_first = self._write(link, frame, TRANSIENT if is_immediate else frame.kind, run)
         if is_first:
             link.wake()
         return True
 
-    def hold(self, frame: Payload) -> bool:
+    def hold(self, frame: Payload, run: Run | None = None) -> bool:
         self.report_loss()
-        if has_room := self._has_room(frame, FULL):
-            self.held.append(frame)
+        if has_room := self._has_room(frame):
+            self.held.append((frame, run))
             self._held_bytes += frame.size
         return has_room
 
-    def _write(self, link: "Outbox", frame: Payload, kind: int) -> bool:
+    def _write(self, link: "Outbox", frame: Payload, kind: int, run: Run | None = None) -> bool:
         if (socket := frame.socket) and socket.is_stale:
             # Only a resent `data` may have a name.
             if self.takes_names and not frame.text.startswith('["data'):
@@ -127,45 +139,59 @@ class Outbound:
             elif socket.link is not link:
                 return False
         size = link.check(frame)
-        if kind == TRANSIENT or (self._is_fenced and not self._has_room(frame, FENCED)):
+        if kind == TRANSIENT:
             return link.append(frame, size, 0)
-        return link.append(frame, size, self._add_unacknowledged(frame, size))
+        has_room = not self.is_fenced or self._has_room(frame)
+        return has_room and link.append(frame, size, self._add_unacknowledged(frame, size, run))
 
-    def _add_for_resend(self, frame: Payload) -> bool:
+    def _add_for_resend(self, frame: Payload, run: Run | None) -> bool:
         """For a socket whose link has just closed. The next link resends the call."""
-        if not self._has_room(frame, FULL):
+        if not self._has_room(frame):
             return False
         # The call must not overtake held calls.
-        for call in [*([] if self.is_single and self._mutes_standby else self._take_held()), frame]:
+        for call, caller in [*([] if self.is_single and self._mutes_standby else self._take_held()), (frame, run)]:
             if call.kind == TRANSIENT:
                 self.hold(call)
             else:
-                self._add_unacknowledged(call, call.size)
+                self._add_unacknowledged(call, call.size, caller)
         return True
 
-    def _add_unacknowledged(self, frame: Payload, size: int) -> int:
+    def _add_unacknowledged(self, frame: Payload, size: int, run: Run | None = None) -> int:
         self._unacknowledged.append((frame, size))
         self._unacknowledged_bytes += size
         self._last_sequence += 1
+        if run and run.calls is not None:
+            run.calls.append(self._last_sequence)
         return self._last_sequence
 
-    def _has_room(self, frame: Payload, warning: str) -> bool:
+    def follow(self, run: Run) -> None:
+        """Called before the `done` of the run's event leaves. Without a quorum, no sequence number shows its fate."""
+        with self.lock:
+            if self.takes_names and not self.is_fenced:
+                self._runs.add(run)
+
+    def number_done(self, position: int) -> int:
+        """Needs the lock. Returns the sequence number for the `done` of the frames up to `position`, or 0."""
+        return self._add_unacknowledged(NOTHING, 0) if self._runs.report(self._last_sequence + 1, position) else 0
+
+    def _has_room(self, frame: Payload) -> bool:
         """The reserve has its own count, because a healthy link may have left any amount of unacknowledged calls."""
         if not self.is_full:
             self._used_reserve = None
             return True
         if self._used_reserve is None:
             self._used_reserve = 0
-            self._log.warning(warning)
+            self._log.warning(FULL)
         if frame.kind != REMOVAL or self._used_reserve > RESERVE_BYTES:
-            self.dropped += warning is FULL
+            self.dropped += 1
+            self._has_gap |= frame.kind != TRANSIENT
             return False
         self._used_reserve += frame.size
         if self._used_reserve > RESERVE_BYTES:
             self._log.warning(RESERVE_FULL)
         return True
 
-    def _take_held(self) -> list[Payload]:
+    def _take_held(self) -> list[tuple[Payload, Run | None]]:
         held, self.held, self._held_bytes = self.held, [], 0
         return held
 
@@ -181,10 +207,13 @@ class Outbound:
             self._link, self._has_link_failed, self._used_reserve = link, False, None
             self.takes_names, self.overdue_at = bool(welcome.get("socket_names")), math.inf
             link.recovery_seconds = welcome.get("recovery_window_ms", 0) / 1000
-            self.acknowledge(welcome["settled"])
-            first = self._last_sequence - len(self._unacknowledged) + 1
-            for sequence, (frame, _) in enumerate(self._unacknowledged, first):
-                if link.fits(named := with_socket_name(frame)):
+            self._forget(welcome["settled"])
+            # A dead node passes the events of its own clients to no other worker.
+            repeated = self._runs.resolve(lambda run: not run.is_local or welcome.get("previous_node_alive", False))
+            for sequence in range(self._last_sequence - len(self._unacknowledged) + 1, self._last_sequence + 1):
+                frame, size = self._unacknowledged.popleft()
+                self._unacknowledged.append((frame := NOTHING if sequence in repeated else frame, size))
+                if frame is not NOTHING and link.fits(named := with_socket_name(frame)):
                     link.append(named, named.size, sequence)
             self.is_single = welcome.get("placement") == "single"
             self.role = next_role(self.role, "reset")
@@ -199,22 +228,38 @@ class Outbound:
     def acknowledge(self, sequence: int) -> None:
         """Takes the number of the last committed call. Only a node with a lease reports it."""
         with self.lock:
-            self._is_fenced = False
-            while len(self._unacknowledged) > max(self._last_sequence - sequence, 0):
-                self._unacknowledged_bytes -= self._unacknowledged.popleft()[1]
+            self._forget(sequence)
+            self._release()
+
+    def _forget(self, sequence: int) -> None:
+        self.is_fenced = False
+        self._runs.acknowledge(sequence)
+        while len(self._unacknowledged) > max(self._last_sequence - sequence, 0):
+            self._unacknowledged_bytes -= self._unacknowledged.popleft()[1]
 
     def fence(self) -> None:
         """Called at the frame `fenced`: the node has no lease, so it commits nothing."""
-        self._is_fenced = True
+        with self.lock:
+            self.is_fenced = True
+            # Without a quorum, a `done` can count although its sequence number is not committed.
+            self._runs.resolve(lambda _run: False)
 
     def change_role(self, event: RoleEvent) -> None:
         """The held calls may then leave, or are dropped. The link writes at the end of its turn."""
         with self.lock:
             self.role = next_role(self.role, event)
-            if self.held and self._link and self.is_linked and (decision := self.decide("emit")) != "hold":
-                for frame in self._take_held():
-                    if decision == "send" and self._link.fits(with_socket_name(frame)):
-                        self._write(self._link, frame, frame.kind)
+            self._release()
+
+    def _release(self) -> None:
+        if not (self._link and self.is_linked) or (decision := self.decide("emit")) == "hold":
+            return
+        for frame, run in self._take_held():
+            if decision == "send" and not (run and run.is_repeated) and self._link.fits(with_socket_name(frame)):
+                self._write(self._link, frame, frame.kind, run)
+        if self._has_gap and not self.is_fenced:
+            self._has_gap = False
+            if decision == "send" and self.takes_names:
+                self._write(self._link, GAP, REMOVAL)
 
     def unacknowledged_removals(self) -> set[str]:
         with self.lock:
@@ -222,9 +267,10 @@ class Outbound:
 
     def losses(self) -> list[str]:
         """Describes the calls that are lost if the worker stops now. A healthy node still commits the sent ones."""
-        is_in_doubt = (self._is_fenced or self._has_link_failed) and self._pid == os.getpid()
+        is_in_doubt = (self.is_fenced or self._has_link_failed) and self._pid == os.getpid()
         held = NOT_ACTIVE if self.is_single and self._mutes_standby else NO_LINK
-        counts = {held: len(self.held), UNACKNOWLEDGED: len(self._unacknowledged) * is_in_doubt}
+        calls = sum(frame is not NOTHING for frame, _ in self._unacknowledged.copy()) if is_in_doubt else 0
+        counts = {held: len(self.held), UNACKNOWLEDGED: calls}
         return [f"{count} {text}" for text, count in counts.items() if count]
 
     def note_stop(self) -> None:

@@ -481,6 +481,8 @@ class Link:
                 await asyncio.sleep(0)
                 self.core.end_turn()
                 self._has_work.set()
+            if self._nodes.outbound.is_fenced:
+                await self._flush()
             if not self.core.has_frames:
                 self._has_frames.clear()
             elif self._search and not self._search.done() and not self.core.is_return:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
+from ..calls.handler_runs import Run
 from ..settings import NODE_WAIT, Nodes, drain_seconds, log
 from ..sockets.open_events import OpenEvents
 from .backlog_report import BacklogReport
@@ -166,7 +167,7 @@ class LinkCore:
         self._welcome = node.welcome
         # The node limits the frames that are not done.
         self._inbox = deque[Frame]()
-        self._added_frames = 0
+        self._added_frames = self._passed_frames = 0
         # The events of the node's own clients that have not run, because the node had closed the link.
         self._skipped_events = 0
         # For each frame of the running turn that is not reported as done: the number of jobs before it.
@@ -253,7 +254,8 @@ class LinkCore:
             self._turn_frames = FIRST_TURN_FRAMES
         previous = "connected"
         has_events = False
-        for _ in range(min(self._turn_frames, len(self._inbox))):
+        # Without a quorum, an ack waits for the calls in its message, so each event gets a message of its own.
+        for _ in range(min(1 if self._outbound.is_fenced else self._turn_frames, len(self._inbox))):
             frame = self._inbox[0]
             kind = frame[0]
             # This frame releases a greeting at once, which must not leave with the `done` of an earlier frame.
@@ -271,6 +273,10 @@ class LinkCore:
                 self._outbound.change_role("activate" if is_active else "stand by")
             elif kind in ("drained", "released"):
                 self._steps.add(kind)
+            self._passed_frames += 1
+            if frame[0] == "event" and not self._receiver.reconnects:
+                self._outbox.run = Run(self._receiver.is_local(frame[1]), self._passed_frames)
+                self._outbound.follow(self._outbox.run)
             self._pass_on(self._inbox.popleft())
             # Only the last job counts: a `connect` may first end an older socket, which no other worker would do.
             if kind in REPEATED_FRAMES and not self._receiver.reconnects and self._host.submitted_jobs > jobs:

@@ -3,6 +3,7 @@
 import time
 from collections.abc import Callable
 
+from ..calls.handler_runs import Run
 from ..calls.outbound import Outbound
 from ..calls.packet_limits import PacketLimits
 from ..settings import log
@@ -35,7 +36,10 @@ class Outbox:
         self.has_lost_calls = False
         # The jobs whose frames will leave with the `done` of their event. Without that, the next worker runs them.
         self.immediate_jobs: set[int] = set()
+        # With the handover `seamless`: the run for the event that the link passes on now.
+        self.run: Run | None = None
         self.outbound = outbound
+        self._done_frames = 0
         self._calling_job = calling_job
         # Each frame with its size, and its sequence number or 0.
         self._frames: list[tuple[Payload, int, int]] = []
@@ -110,9 +114,10 @@ class Outbox:
             frames, self._frames = self._frames, []
             self._taken_bytes, self._bytes = self._bytes, 0
             self._first_taken_frame_at = self._first_frame_at
-        if done:
-            text = f'["done",{done}]'
-            frames.append((Payload(text), len(text), 0))
+            if done:
+                self._done_frames += done
+                text = f'["done",{done}]'
+                frames.append((Payload(text), len(text), self.outbound.number_done(self._done_frames)))
         messages: list[tuple[Message, int]] = []
         texts: list[str] = []
         attachments: list[bytes] = []

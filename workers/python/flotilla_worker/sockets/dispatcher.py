@@ -167,6 +167,7 @@ class Dispatcher:
 
     async def _handle(self, socket: Socket, event: str, args: list[Any], ack: int = 0, number: int = 0) -> None:
         """`number` is that of a client's event in `events`."""
+        self.events.enter(number)
         try:
             result = await self._call(socket, event, args)
             if ack:

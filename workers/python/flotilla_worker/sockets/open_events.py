@@ -4,6 +4,7 @@ import logging
 import traceback
 from typing import NamedTuple
 
+from ..calls.handler_runs import Run, run_context
 from ..link.outbox import Outbox
 from ..settings import drain_seconds
 
@@ -30,6 +31,7 @@ class OpenEvent(NamedTuple):
     connection: int
     name: object
     ack: int
+    run: Run | None
 
 
 class OpenEvents:
@@ -44,14 +46,23 @@ class OpenEvents:
 
     def add(self, socket: int, connection: int, name: object, ack: int) -> int:
         self.last_number += 1
-        self._open[self.last_number] = OpenEvent(socket, connection, name, ack)
+        self._open[self.last_number] = OpenEvent(socket, connection, name, ack, run := self._outbox.run)
+        if run:
+            run.is_running = True
         return self.last_number
 
-    def finish(self, number: int) -> None:
-        self._open.pop(number, None)
+    def enter(self, number: int) -> None:
+        """Called in the context of the event's handler, before it runs."""
+        if (event := self._open.get(number)) and event.run:
+            run_context.set(event.run)
+
+    def finish(self, number: int) -> OpenEvent | None:
+        if (event := self._open.pop(number, None)) and event.run:
+            event.run.is_running = False
+        return event
 
     def fail(self, number: int, cause: str, error: BaseException | None = None) -> None:
-        if event := self._open.pop(number, None):
+        if event := self.finish(number):
             self.drop(event.socket, cause, event.name, error)
 
     def fail_connect(self, socket: int, cause: str, error: BaseException) -> None:

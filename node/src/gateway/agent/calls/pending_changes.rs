@@ -234,7 +234,8 @@ impl PendingChanges {
         for step in self.steps.range_mut(seen.saturating_sub(self.order.finished()) as usize..) {
             let mut substitute = PendingStep::Action;
             match &step.step {
-                PendingStep::Barrier { .. } if !self.parked.is_empty() => {}
+                PendingStep::Barrier { .. } | PendingStep::Fetch(..) if !self.parked.is_empty() => {
+                }
                 _ if !step.is_accepted => continue,
                 PendingStep::Replies { .. } => {
                     step.is_accepted = false;
