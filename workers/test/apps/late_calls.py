@@ -21,7 +21,7 @@ signal.signal(signal.SIGUSR2, lambda *_: signals.append(True))
 
 
 def say(text):
-    print(text, flush=True)
+    os.write(1, f"{text}\n".encode())
 
 
 async def work(calls, actions):

@@ -51,7 +51,8 @@ async function start(t, cluster, MODE, FLOTILLA_HANDOVER, calls, isStalled = fal
       () => heard,
     );
     assert.deepEqual(heard, HEARD);
-    assert.deepEqual((await ask(client, "rooms")).sort(), ["free", "lobby"]);
+    // The node reports these changes to the socket's present worker after their commit.
+    await until("the rooms in the worker", async () => (await ask(client, "rooms")).sort().join() === "free,lobby");
     assert.doesNotMatch(worker.output, /node.* reports|dropped|Traceback/);
   }
   return { client, worker, proxy, says, resume, heard, assertOutcome };

@@ -34,6 +34,8 @@ pub(super) enum Job {
     ChangeRooms,
     /// Once, and then `Emit`.
     Disconnect,
+    /// Reports dropped calls, once.
+    Gap,
 }
 
 /// What happens to the logins of a worker whose database is broken.
@@ -304,6 +306,10 @@ impl<'a> Application<'a> {
         let job = &mut lock(&self.setup.jobs)[self.worker];
         match job {
             Some(Job::Emit) => self.unsent.push(emit(&[], &[], format!("tick {}", now_ms()))),
+            Some(Job::Gap) => {
+                *job = None;
+                self.unsent.push(json!(["gap"]));
+            }
             Some(Job::Disconnect) => {
                 *job = Some(Job::Emit);
                 let closes = random::number().is_multiple_of(2);

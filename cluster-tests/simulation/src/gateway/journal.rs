@@ -319,6 +319,11 @@ impl Journal {
         self.lock().connections.iter_mut().for_each(|one| one.has_ended |= one.place == place);
     }
 
+    pub(super) fn open_connections(&self) -> BTreeSet<usize> {
+        let connections = &self.lock().connections;
+        (0..connections.len()).filter(|own| !connections[*own].has_ended).collect()
+    }
+
     /// How many acks the client at each place has got.
     pub(super) fn acks(&self) -> [usize; 2 * MACHINES] {
         let mut acks = [0; 2 * MACHINES];

@@ -5,7 +5,7 @@
 //!    middle of such an operation.
 //! 3. The link of a worker breaks, while its node is cut off for a moment.
 //! 4. In some runs, the quorum is lost for longer than replies wait for it.
-//! 5. All clients leave. Each ask must end, and nothing may remain of the sockets.
+//! 5. A worker reports a gap, and all clients leave. Each ask must end, and nothing may remain of the sockets.
 //!
 //! The seed chooses the machines, the times, the [`Setup`], and the frames of the workers.
 //! [`user_faults`] and [`slices`] run the same nodes and workers with other clients and faults.
@@ -267,6 +267,11 @@ impl Trial<'_> {
         self.wait_until("the last acks", || journal.has_all_acks())?;
         self.wait(1000)?;
         journal.check_talkers(self.setup.has_placement);
+        let open = journal.open_connections();
+        lock(&self.setup.jobs)[0] = Some(Job::Gap);
+        self.wait_until("new sockets after a gap", || {
+            journal.open_connections().is_disjoint(&open)
+        })?;
         self.let_clients_leave()
     }
 
