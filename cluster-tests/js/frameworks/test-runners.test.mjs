@@ -11,11 +11,12 @@ import { PYTHON_SERVICE, countNodes, javaScriptService } from "../../../workers/
 const { FLOTILLA_FRAMEWORKS = path("../target/frameworks-test") } = process.env;
 const PATH = `${FLOTILLA_FRAMEWORKS}/node_modules/.bin:${FLOTILLA_FRAMEWORKS}/.venv/bin:${process.env.PATH}`;
 
-// The flags only fix the number of processes, which otherwise depends on the machine.
+// Without a flag, the number of processes depends on the machine.
 for (const [command, files] of Object.entries({
   "jest --maxWorkers=2": javaScriptService("jest"),
   "jest --runInBand": javaScriptService("jest"),
   "vitest run --maxWorkers=2": javaScriptService("vitest"),
+  "vitest run --maxWorkers=2 --pool=threads": javaScriptService("vitest"),
   "pytest -n 2 --dist loadfile": PYTHON_SERVICE,
 })) {
   test(`${command} gives each file its own node`, { timeout: 300_000 }, async (t) => {

@@ -195,6 +195,13 @@ pub(crate) struct NodeDetails {
     pub(crate) written_settings: Vec<String>,
 }
 
+impl NodeDetails {
+    /// Whether `flotilla try` has started the node for one test process.
+    pub(crate) fn is_for_tests(&self) -> bool {
+        self.trial.as_ref().is_some_and(|trial| trial.is_for_tests)
+    }
+}
+
 impl Gateway {
     /// The setting `cluster.stall_grace`.
     fn stall_grace(&self) -> Duration {

@@ -69,7 +69,9 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     if hello.checks_settings
         && let Err(end) = option_check::check(&gateway, &hello, &mut stream).await
     {
-        if end != StreamEnd::NewOptions {
+        // A short test can close its server before the link is ready.
+        let is_ended_test = end == StreamEnd::Closed && gateway.node.is_for_tests();
+        if end != StreamEnd::NewOptions && !is_ended_test {
             LINKS_REFUSED.add(1);
             warn!(worker = hello.name, reason = %end, "worker has not accepted the settings");
         }

@@ -50,7 +50,9 @@ function sendAtExit(backlogs) {
     const code = `require(${JSON.stringify(__filename)}).sendBacklogs(require("node:worker_threads").workerData)`;
     const workerData = { backlogs, port: port2, done };
     // The application's preloads must not run again. Yarn's Plug'n'Play needs its own to read this file.
-    const options = process.versions.pnp ? {} : { execArgv: [], env: { ...process.env, NODE_OPTIONS: "" } };
+    const options = process.versions.pnp
+      ? {}
+      : { execArgv: [], env: { ...process.env, NODE_OPTIONS: "", FLOTILLA_TRY_FOLDER: "" } };
     new Worker(code, { eval: true, workerData, transferList: [port2], ...options }).unref();
   } catch (error) {
     return backlogs.map(() => ({ confirmed: 0, failure: `Cannot start a thread: ${error}` }));

@@ -5,7 +5,8 @@ const childProcess = require("node:child_process");
 const { existsSync, renameSync, writeFileSync } = require("node:fs");
 const { syncBuiltinESMExports } = require("node:module");
 const { basename, delimiter, join, relative } = require("node:path");
-const { isMainThread } = require("node:worker_threads");
+const threads = require("node:worker_threads");
+const { isInTests } = require("./test-node");
 
 const { FLOTILLA_TRY_FOLDER: FOLDER, FLOTILLA_TRY_OPTION: OPTION } = process.env;
 // An ES bundle has no `__dirname`.
@@ -74,12 +75,23 @@ function hookChildren() {
       return run(command, ...rest.filter(Array.isArray), { ...options, env });
     };
   }
+  if (isInTests) hookThreads();
   syncBuiltinESMExports();
+}
+
+/** A runner can give each test file a thread with its own environment, which lacks the option that loads `register`. */
+function hookThreads() {
+  threads.Worker = new Proxy(threads.Worker, {
+    construct(Worker, [file, options], newTarget) {
+      const env = typeof options?.env === "object" && variablesOfChild(options.env);
+      return Reflect.construct(Worker, [file, env ? { ...options, env } : options], newTarget);
+    },
+  });
 }
 
 /** Lets the project see only its own options, so that a loader of `.env` files sets them as it does without a trial. */
 function hideOption() {
-  if (!FOLDER || !OPTION || !isMainThread) return;
+  if (!FOLDER || !OPTION || !threads.isMainThread) return;
   removeOption(process.env);
   putStandInFirst(process.env);
   // Next.js copies these flags into NODE_OPTIONS, and joins two `--require` into one path.

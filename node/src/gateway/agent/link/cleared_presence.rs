@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(crate) async fn wait(gateway: &Gateway) {
-    if !gateway.node.trial.as_ref().is_some_and(|trial| trial.is_for_tests) {
+    if !gateway.node.is_for_tests() {
         return;
     }
     let raft = gateway.io.cluster().raft();
