@@ -216,6 +216,7 @@ fn bugs_in_draining_moving_refusing_and_repeating_are_found() {
         ("refused-socket-stays", "waited in vain for the end of"),
         ("calls-settle-early", "missed the ticks"),
         ("calls-repeat-twice", "twice or out of order"),
+        ("connect-precedes-joins", "connected before its join"),
     ] {
         let is_found = seeds().any(|seed| {
             let served: Served = simulate("--workers", seed, &["--gateway-bug", bug]);

@@ -13,6 +13,7 @@
 //! also wait for direct packets: see `namespace/direct_order.rs`.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -23,12 +24,13 @@ use tracing::warn;
 
 use super::acks::Requester;
 use super::delivery_queues::{BatchQueue, InboundBroadcast, PacketQueue};
+use super::local::early_changes::PacketOrigin;
 use super::local::room_membership::Plane;
 use super::namespace::Adapter;
 use super::namespace::fan_out::{Outgoing, OutgoingEvents};
 use super::observer::SocketChange;
 use super::packets::emit_flags::EmitFlags;
-use super::tickets::{Redeemed, RedeemedTickets, has_ticket};
+use super::tickets::{Redeemed, RedeemedTickets, has_ticket, last_ticket_index};
 use crate::adapter::peers::Broadcast;
 use crate::raft::{Delivery, DeliveryBatch, DeliveryEvent, MAX_EXTENSION, Status};
 use crate::state::{
@@ -172,6 +174,7 @@ async fn handle_batches(
     let waiting = std::iter::from_fn(|| queues.batches.try_next());
     let batches: Vec<_> = [first].into_iter().chain(waiting).take(MAX_FETCHED_BATCHES).collect();
     let count = batches.len();
+    adapter.fetched_index.store(last_ticket_index(&batches), Ordering::SeqCst);
     let redeemer = adapter.redeemer();
     let redeemed = Box::pin(redeemer.redeem_tickets(redeemer.find_wanted(&batches)));
     let mut tickets = redeemed.await;
@@ -365,6 +368,7 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
             let flags = EmitFlags::of_packet(&packet);
             let events = adapter.deliver(Outgoing {
                 position: (!flags.volatile).then_some(position),
+                origin: Some(PacketOrigin { index: position.index, sender: origin.node }),
                 target: &packet.target,
                 payload: &packet.payload,
                 plane: Plane::Replicated,
@@ -415,6 +419,7 @@ fn handle_broadcast(adapter: &Adapter, from: NodeId, broadcast: &Broadcast) {
     let flags = EmitFlags { volatile, uncompressed, ..EmitFlags::default() };
     let events = adapter.deliver(Outgoing {
         position: None,
+        origin: None,
         target: &broadcast.target,
         payload: &broadcast.payload,
         plane: Plane::Direct,

@@ -125,6 +125,16 @@ pub(super) fn has_ticket(batch: &DeliveryBatch) -> bool {
     effects(batch).any(|effect| matches!(effect, Effect::Ticket(..)))
 }
 
+/// The log index of the last ticket in these batches.
+pub(super) fn last_ticket_index(batches: &[DeliveryBatch]) -> u64 {
+    let mut deliveries = batches.iter().flat_map(|batch| &batch.batch).rev();
+    let index = deliveries.find_map(|delivery| match &delivery.news {
+        DeliveryEvent::Applied(position, Effect::Ticket(..)) => Some(position.index),
+        _ => None,
+    });
+    index.unwrap_or(0)
+}
+
 /// The parts of a namespace that its tickets concern.
 pub(super) struct Redeemer<'a> {
     pub(super) namespace: &'a Namespace,

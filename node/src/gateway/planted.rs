@@ -32,6 +32,8 @@ pub enum GatewayBug {
     CallsSettleEarly,
     /// A new link repeats the calls that the old one has committed since its last `settled`.
     CallsRepeatTwice,
+    /// A client gets its CONNECT before the worker has run its `connection` handlers.
+    ConnectPrecedesJoins,
 }
 
 thread_local! {

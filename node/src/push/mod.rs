@@ -213,7 +213,7 @@ impl Push {
             )),
             Call::Ask { to, event, timeout } => self.ask(to, event, timeout).await,
             Call::Sockets { to, page } => self.sockets(caller, to, page).await,
-            Call::Members { to, limit, after } => self.members(&to, limit, after.as_ref()),
+            Call::Members { to, limit, after } => self.members(&to, limit, after.as_ref()).await,
             Call::ResetPresence => self.reset_presence().await,
             Call::Token { claims, lifetime } => self.token(caller, claims, lifetime),
         }?;

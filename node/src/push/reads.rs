@@ -55,7 +55,7 @@ impl Push {
         Ok(Answer { encoded, ..Answer::default() }.with("complete", is_complete))
     }
 
-    pub(super) fn members(
+    pub(super) async fn members(
         &self,
         to: &Recipients,
         limit: usize,
@@ -77,6 +77,7 @@ impl Push {
                 }
                 error => error.into(),
             })?;
+        let lists = if after.is_none() { lists.updated(cluster).await } else { lists };
         let mut rest = lists.after(after.map(|LastMember(room, user)| (&**room, &**user)));
         let shown: Vec<_> = rest.by_ref().take(limit).collect();
         let last = shown.last().filter(|_| rest.next().is_some());

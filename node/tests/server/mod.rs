@@ -6,6 +6,7 @@ mod arguments;
 mod cluster;
 mod compiler_messages;
 mod conn;
+mod connect_order;
 mod direct;
 mod drops;
 mod dynamic;

@@ -227,7 +227,8 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
     def confirm_rooms(self) -> None:
         """Returns when this worker's earlier joins and leaves have taken effect on all nodes.
 
-        Call it before you tell another process to emit. In an outage, it logs a warning and returns.
+        Call it after a change for another worker's socket, before you tell another process to emit. In an outage, it
+        logs a warning and returns.
         """
         if self.bridge:
             run_blocking(self.bridge.confirm_rooms())

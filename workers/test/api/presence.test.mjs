@@ -74,6 +74,15 @@ async function withOneNode(t, server) {
       assert.equal(await members(target), "BadTarget", JSON.stringify(target));
   });
 
+  await t.test("members reflects a join and a leave that were confirmed", async () => {
+    const users = async () => (await members({ to: "doc:opened" })).map(({ user }) => user);
+    await ask(ann, "join", "doc:opened");
+    assert.deepEqual(await users(), ["ann"]);
+    await ask(ann, "leave", "doc:opened");
+    assert.deepEqual(await users(), []);
+    await news();
+  });
+
   await t.test("a watcher gets the list and its changes, and a leave counts at once", async () => {
     await ask(ann, "join", "doc:7");
     await heard("joined doc:7 ann");

@@ -179,14 +179,14 @@ test("a socket that is closed before its connection handlers does not recover", 
   keeper.stallsAt = ([kind]) => kind === "connected";
   const client = open(t, node.url, { ...RECONNECTING, query: { user: "ann" } });
   keeper.send(["verdict", (await keeper.take("request"))[1], { keeps_request: true }]);
-  await untilConnected(client);
+  await keeper.take("connected");
   let checks = 0;
   const allowRequest = (request, decide) =>
     decide(null, Object.assign(request, { user: "ann", run: ++checks }).run > 1);
   const options = { allowRequest, connectionStateRecovery: { maxDisconnectionDuration: 60_000 } };
   const io = await serve(t, cluster, { ...options, flotilla: { handover: "reconnect" } });
   io.emit("with an offset");
-  await next(client, "with an offset");
+  assert.equal(client.connected, false);
   const served = next(io, "connection");
   keeper.ws.terminate();
   const { recovered, request } = await served;

@@ -207,6 +207,9 @@ impl Life {
 
     /// Whether a packet of the client's namespace targeted the client. None if that is undecided,
     /// because the client's rooms or session changed concurrently, or may have changed.
+    ///
+    /// These are the changes of Rust handlers, which count exactly from their position in the log.
+    /// Only a worker's join or leave can count earlier, and only for the packets of other senders.
     pub(super) fn is_meant(&self, packet: &Packet) -> Option<bool> {
         self.is_aimed_at(packet.aim, packet)
     }

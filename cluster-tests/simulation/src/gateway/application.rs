@@ -8,6 +8,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::journal::Journal;
+use super::talker::WELCOMED;
 use super::user_list::Login;
 use super::visitor::{MISSING, SIDE};
 use super::{ClientKind, Setup, lock, now_ms};
@@ -139,7 +140,10 @@ impl<'a> Application<'a> {
             "request" => self.unsent.push(json!(["verdict", subject, {"keeps_request": true}])),
             "connect" => self.handle_connect(subject, frame),
             "connected" => match self.sockets.get_mut(&subject) {
-                Some(it) if it.phase == SocketPhase::Accepted => it.open(self.setup, self.worker),
+                Some(it) if it.phase == SocketPhase::Accepted => {
+                    it.open(self.setup, self.worker);
+                    self.join_on_connection(subject);
+                }
                 _ => self.reject(frame),
             },
             "event" => match self.sockets.get(&subject).map(|socket| socket.phase) {
@@ -239,8 +243,19 @@ impl<'a> Application<'a> {
         if frame[5] == 0 && frame[6]["banned"] != false {
             self.unsent.push(json!(["join", socket, ["all"]]));
         }
+        if frame[5] == 1 {
+            self.join_on_connection(socket);
+        }
         if random::number().is_multiple_of(2) {
             self.finish_middleware();
+        }
+    }
+
+    /// The join of a talker's `connection` handler. Only visitors say whether they are banned.
+    fn join_on_connection(&mut self, socket: u64) {
+        let is_visitor = self.sockets[&socket].connect[6]["banned"].is_boolean();
+        if self.setup.clients == ClientKind::TalkersAndVisitors && !is_visitor {
+            self.unsent.push(json!(["join", socket, [WELCOMED]]));
         }
     }
 

@@ -11,6 +11,9 @@ use tokio::time::Instant;
 use super::Setup;
 use crate::connection::{Connection, Received};
 
+/// The room that the `connection` handler of a talker joins.
+pub(super) const WELCOMED: &str = "welcomed";
+
 /// Talks until the server ends the socket.
 pub(super) async fn talk(connection: &mut Connection, io: &Io, place: usize, setup: &Setup) {
     let journal = &setup.journal;
@@ -31,7 +34,12 @@ pub(super) async fn talk(connection: &mut Connection, io: &Io, place: usize, set
                     connection.send(&format!("2{number}[\"say\",[{own},{number}]]"));
                 }
             }
-            (Some(Received::Connect(_)), None) => own = Some(journal.connect(place)),
+            (Some(Received::Connect(socket)), None) => {
+                if !io.to(WELCOMED).all_sockets().iter().any(|id| socket["sid"] == id.as_str()) {
+                    journal.violate_if_calm(format!("place {place} is connected before its join"));
+                }
+                own = Some(journal.connect(place));
+            }
             // Half of the questions get no answer.
             (Some(Received::Event(_, Some(id))), _) => {
                 question = id.is_multiple_of(2).then_some(id)

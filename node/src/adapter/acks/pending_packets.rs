@@ -94,7 +94,7 @@ impl PendingPackets {
             }
         }
         if let Some(packet) = packet {
-            recipient.outbox.push_own(packet);
+            recipient.push_own(packet);
         }
         false
     }
@@ -128,7 +128,7 @@ impl PendingPackets {
 fn queue_acks(acks: Vec<HeldAck>) -> Vec<Guard> {
     let queue = |ack: HeldAck| {
         if let Some(packet) = ack.packet {
-            ack.recipient.outbox.push_own(packet);
+            ack.recipient.push_own(packet);
         }
         ack.guard
     };

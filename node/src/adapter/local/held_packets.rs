@@ -30,7 +30,7 @@ pub(in crate::adapter) struct HeldPackets {
 }
 
 impl PacketHold {
-    /// `None` after the release. Take only the outbox's lock under this one.
+    /// `None` after the release. Take only the locks of the `ConnectHold` and the outbox under it.
     pub(super) fn lock(&self) -> Option<MutexGuard<'_, HeldPackets>> {
         if self.is_released.load(Ordering::Acquire) {
             return None;
@@ -39,13 +39,15 @@ impl PacketHold {
         (!self.is_released.load(Ordering::Acquire)).then_some(held)
     }
 
-    /// Moves the packets into the outbox, if `may_release` returns true under the lock.
-    pub(super) fn release(&self, outbox: &Outbox, may_release: impl FnOnce() -> bool) {
+    /// Passes the packets to `send`, if `may_release` returns true under the lock.
+    pub(super) fn release(
+        &self,
+        outbox: &Outbox,
+        may_release: impl FnOnce() -> bool,
+        send: impl FnOnce(Vec<Arc<Encoded>>),
+    ) {
         let Some(mut held) = self.lock().filter(|_| may_release()) else { return };
-        for packet in std::mem::take(&mut held.packets) {
-            outbox.push(packet);
-        }
-        held.clear(outbox);
+        send(held.take(outbox));
         self.is_released.store(true, Ordering::Release);
         outbox.nudge();
     }
@@ -111,9 +113,18 @@ impl HeldPackets {
         }
     }
 
+    pub(super) fn take(&mut self, outbox: &Outbox) -> Vec<Arc<Encoded>> {
+        let packets = std::mem::take(&mut self.packets);
+        self.clear(outbox);
+        packets
+    }
+
     /// Frees the packets of a socket that has ended. Handlers of its connection keep the socket.
     pub(in crate::adapter) fn clear(&mut self, outbox: &Outbox) {
-        outbox.remove_held_bytes(std::mem::take(&mut self.bytes));
+        // Without this test, each connection would allocate the outbox's counter.
+        if self.bytes > 0 {
+            outbox.remove_held_bytes(std::mem::take(&mut self.bytes));
+        }
         self.packets = Vec::new();
         self.from_check = Vec::new();
         self.connect_at = None;

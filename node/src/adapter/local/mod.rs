@@ -4,8 +4,10 @@
 //! This file takes the locks. The rules are in `room_membership.rs` and `shard.rs`. The life of
 //! one socket is in `phase.rs` and `socket_rules.rs`.
 
+mod connect_hold;
 pub(super) mod connecting;
 mod deferred_events;
+pub(super) mod early_changes;
 pub(super) mod ended_sockets;
 mod hashes;
 pub(super) mod held_packets;
@@ -32,6 +34,7 @@ use crate::state::{
     TargetHash, room_hash,
 };
 use crate::util::lock::Lock as _;
+use early_changes::{EarlyChange, PacketOrigin};
 use ended_sockets::EndedSockets;
 use hashes::LocalHashes;
 use recipient::Recipient;
@@ -199,6 +202,30 @@ impl Local {
         }
     }
 
+    /// Lets an uncommitted change count for replicated packets. Returns its id, if the socket is
+    /// here.
+    pub(super) fn begin_early_change(
+        &self,
+        id: &SocketId,
+        rooms: &[ByteString],
+        change: EarlyChange,
+    ) -> Option<u64> {
+        let mut shard = self.shard(id);
+        let slot = *shard.slots.get(id).filter(|_| !rooms.is_empty())?;
+        shard.change_rooms(id, rooms, |membership| membership.has_early_change = true);
+        Some(shard.early.begin(slot, rooms, change))
+    }
+
+    pub(super) fn end_early_change(&self, id: &SocketId, rooms: &[ByteString], change_id: u64) {
+        let mut shard = self.shard(id);
+        let Some(slot) = shard.slots.get(id).copied() else { return };
+        for room in rooms {
+            if !shard.early.end(slot, room, change_id) {
+                shard.change(slot, room, |membership| membership.has_early_change = false);
+            }
+        }
+    }
+
     /// Applies a join or leave from the log.
     pub(crate) fn commit_rooms(&self, id: &SocketId, rooms: &[ByteString], action: RoomAction) {
         self.shard(id).change_rooms(id, rooms, |membership| membership.apply_committed(action));
@@ -288,7 +315,7 @@ impl Local {
 
     /// Visits every socket that matches `target`, once.
     pub fn visit(&self, target: &Target, plane: Plane, visitor: impl FnMut(&Arc<Recipient>)) {
-        self.visit_recipients(target, plane, None, visitor);
+        self.visit_recipients(target, plane, None, None, visitor);
     }
 
     /// The same. If the visitor sends a packet that a recovery would replay, `kept` says where it
@@ -297,6 +324,7 @@ impl Local {
         &self,
         target: &Target,
         plane: Plane,
+        origin: Option<PacketOrigin>,
         kept: Option<Progress>,
         mut visitor: impl FnMut(&Arc<Recipient>),
     ) {
@@ -306,7 +334,7 @@ impl Local {
         let own_ids: SmallVec<_, 1> = target.rooms.iter().map(own_id).collect();
         let values =
             target.filter.as_ref().filter(|_| target.rooms.is_empty()).map(WantedValues::of);
-        let checks = Checks::new(target, plane);
+        let checks = Checks::new(target, plane, origin);
         for shard in &self.shards {
             shard.locked().visit(&checks, &own_ids, values.as_ref(), &mut |socket| {
                 if let Some(packet) = &kept {
@@ -339,10 +367,11 @@ impl Local {
         parts: &[&[ByteString]],
         target: &Target,
         plane: Plane,
+        origin: Option<PacketOrigin>,
         kept: Option<Progress>,
         mut visitor: impl FnMut(&Arc<Recipient>, usize, bool),
     ) {
-        let checks = Checks::new(target, plane);
+        let checks = Checks::new(target, plane, origin);
         for shard in &self.shards {
             let mut shard = shard.locked();
             // If there is only one part, it is always the last one.

@@ -4,6 +4,7 @@ use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
+use super::connect_hold::ConnectHold;
 use super::deferred_events::DeferredEvents;
 use super::held_packets::{HeldPackets, PacketHold};
 use super::phase::{Phase, SharedPhase};
@@ -12,6 +13,7 @@ use crate::adapter::acks::{PendingAcks, Requester};
 use crate::adapter::packets::encoded::Encoded;
 use crate::adapter::packets::outbox::{Outbox, Pushed};
 use crate::metrics;
+use crate::protocol::engineio::ServerCause;
 use crate::protocol::socketio::Payload;
 use crate::state::{ClaimKey, NO_CLAIM, SessionId, SocketId};
 use crate::util::lock::Lock as _;
@@ -48,6 +50,7 @@ pub struct Recipient {
     phase: SharedPhase,
     /// Set if a worker checks the client of this recovered socket.
     hold: OnceLock<Box<PacketHold>>,
+    connect_hold: ConnectHold,
     /// Set if the client gets a notice: see `recovery/notice.rs`.
     deferred: Option<Box<Mutex<DeferredEvents>>>,
     has_outgoing_listeners: AtomicBool,
@@ -88,6 +91,7 @@ impl Recipient {
             overdue_event: OverdueEvent::default(),
             phase: SharedPhase::default(),
             hold: OnceLock::new(),
+            connect_hold: ConnectHold::default(),
             deferred: None,
             has_outgoing_listeners: AtomicBool::new(false),
             got_missed_disconnect: AtomicBool::new(false),
@@ -180,9 +184,73 @@ impl Recipient {
     #[inline]
     pub(in crate::adapter) fn push(&self, packet: Arc<Encoded>) -> Pushed {
         match self.held_packets() {
+            None if self.connect_hold.is_active() => self.connect_hold.push(packet, &self.outbox),
             None => self.outbox.push(packet),
             Some(mut held) => held.push(packet, &self.outbox),
         }
+    }
+
+    /// Queues a packet for this client alone, such as an ack. It does not overtake a held CONNECT.
+    #[inline]
+    pub(crate) fn push_own(&self, packet: Arc<Encoded>) {
+        if self.connect_hold.is_active() {
+            self.connect_hold.push(packet, &self.outbox);
+        } else {
+            self.outbox.push_own(packet);
+        }
+    }
+
+    /// Queues or holds the CONNECT, and the packets that belong to it.
+    pub(in crate::adapter) fn push_connect(&self, packets: impl IntoIterator<Item = Arc<Encoded>>) {
+        self.connect_hold.answer(packets, &self.outbox);
+    }
+
+    /// Holds the CONNECT until [`release_connect`](Self::release_connect): see `connect_hold.rs`.
+    /// Call this before the socket is proposed.
+    pub(crate) fn hold_connect(&self) {
+        self.connect_hold.begin();
+    }
+
+    /// Makes a held CONNECT wait for one more release. Returns false if it is not held.
+    pub(crate) fn extend_connect_hold(&self) -> bool {
+        self.connect_hold.is_active() && self.connect_hold.add_holder()
+    }
+
+    pub(crate) fn release_connect(&self) {
+        if self.connect_hold.is_active() {
+            self.connect_hold.remove_holder(&self.outbox);
+        }
+    }
+
+    /// Closes the connection instead of sending a held CONNECT, so that the client tries again.
+    pub(crate) fn fail_connect(&self, cause: ServerCause) {
+        if self.connect_hold.discard(&self.outbox) {
+            self.outbox.close_because(cause);
+        }
+    }
+
+    /// Whether the CONNECT or the packets behind it are held.
+    pub(crate) fn has_connect_hold(&self) -> bool {
+        self.connect_hold.is_active()
+    }
+
+    /// Whether a hold has kept the CONNECT from the client so far.
+    pub(in crate::adapter) fn lacks_connect(&self) -> bool {
+        self.connect_hold.is_unanswered()
+    }
+
+    /// Queues the packets behind a released CONNECT. With `is_forced`, this does not wait for the
+    /// release. Returns whether the hold has ended now.
+    pub(crate) fn finish_connect_hold(&self, is_forced: bool) -> bool {
+        self.connect_hold.is_active() && self.connect_hold.finish(is_forced, &self.outbox)
+    }
+
+    /// Frees the held packets of a socket that has ended.
+    pub(in crate::adapter) fn clear_held_packets(&self) {
+        if let Some(mut held) = self.held_packets() {
+            held.clear(&self.outbox);
+        }
+        self.connect_hold.discard(&self.outbox);
     }
 
     #[inline]
@@ -190,6 +258,9 @@ impl Recipient {
         if self.is_held() {
             metrics::DROPS_VOLATILE.add(1);
             return Pushed::Dropped;
+        }
+        if self.connect_hold.is_active() {
+            return self.connect_hold.push(packet, &self.outbox);
         }
         self.outbox.push_volatile(packet)
     }
@@ -201,7 +272,7 @@ impl Recipient {
         } else if let Some(mut deferred) = self.deferred_events() {
             deferred.push(packet, &self.outbox);
         } else {
-            self.outbox.push(packet);
+            self.push(packet);
         }
     }
 
@@ -254,7 +325,7 @@ impl Recipient {
 
     pub(in crate::adapter) fn release_packets(&self, may_release: impl FnOnce() -> bool) {
         if let Some(hold) = self.hold.get() {
-            hold.release(&self.outbox, may_release);
+            hold.release(&self.outbox, may_release, |packets| self.push_connect(packets));
         }
     }
 

@@ -3,7 +3,8 @@
 //! Each member of a room has two memberships. When the application calls join, direct packets of
 //! this node see the membership at once. Replicated packets see it only from the join's position
 //! in the log on, because the delivery task applies joins and leaves in log order. So a replicated
-//! packet reaches exactly the members at its own position.
+//! packet reaches exactly the members at its own position. The exception is a worker's
+//! uncommitted change: see `early_changes.rs`.
 
 use crate::state::RoomAction;
 
@@ -22,6 +23,8 @@ pub enum Plane {
 pub(super) struct RoomMembership {
     pub(super) replicated: bool,
     pub(super) direct: bool,
+    /// Whether the shard's `EarlyChanges` has a change of this membership.
+    pub(super) has_early_change: bool,
     /// How many join and leave calls of this node have no answer yet. While there are any, the
     /// last call decides for direct packets.
     pending: u16,
@@ -73,6 +76,6 @@ impl RoomMembership {
     }
 
     pub(super) fn is_unused(self) -> bool {
-        !self.is_member() && self.pending == 0
+        !self.is_member() && self.pending == 0 && !self.has_early_change
     }
 }

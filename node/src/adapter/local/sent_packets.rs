@@ -34,17 +34,24 @@ pub(in crate::adapter) struct SentPackets {
     last: LogPosition,
     /// In the order of the log, each with the time of its end.
     spans: Vec<(EmptySpan, Instant)>,
+    /// Whether an uncommitted leave has kept a packet from the client since `last`. The window
+    /// does not know that, and would replay the packet.
+    has_skipped: bool,
 }
 
 impl SentPackets {
     /// For a socket whose client has its packets up to `offset`.
     pub(in crate::adapter) fn after(offset: LogPosition) -> Self {
-        Self { last: offset, spans: Vec::new() }
+        Self { last: offset, ..Self::default() }
+    }
+
+    pub(super) fn note_skipped(&mut self) {
+        self.has_skipped = true;
     }
 
     /// The socket gets the packet at this position.
     pub(super) fn note_packet(&mut self, packet: &Progress) {
-        if self.last < packet.last_inexact {
+        if std::mem::take(&mut self.has_skipped) || self.last < packet.last_inexact {
             self.add_span(packet.position.before(), packet);
         }
         self.last = packet.position;
@@ -90,7 +97,7 @@ impl SentPackets {
     pub(in crate::adapter) fn empty_spans(&mut self, delivered: &Progress) -> Box<[EmptySpan]> {
         self.drop_old(delivered);
         let open = EmptySpan { after: self.last, through: delivered.position };
-        let open = (self.last < delivered.last_inexact).then_some(open);
+        let open = (self.has_skipped || self.last < delivered.last_inexact).then_some(open);
         self.spans.iter().map(|(span, _)| *span).chain(open).collect()
     }
 }
@@ -140,6 +147,17 @@ mod tests {
         let long_ago = (1..=MAX_SPANS as u64).map(|step| step * 10_000);
         let mut sent = sent(start, long_ago.chain([80_300, 80_302]));
         assert_eq!(sent.empty_spans(&progress(start, 80_303)).len(), 2);
+    }
+
+    #[test]
+    fn claim_skips_a_packet_that_an_uncommitted_leave_has_kept_from_the_client() {
+        let start = Instant::now();
+        let exact = |index| Progress { last_inexact: at(0), ..progress(start, index) };
+        let mut sent = SentPackets::after(at(5));
+        sent.note_skipped();
+        assert_eq!(EmptySpan::skip(&sent.empty_spans(&exact(9)), at(5)), at(9));
+        sent.note_packet(&exact(10));
+        assert_eq!(EmptySpan::skip(&sent.empty_spans(&exact(20)), at(5)), at(10).before());
     }
 
     #[test]

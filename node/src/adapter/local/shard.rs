@@ -10,6 +10,7 @@ use indexmap::IndexMap;
 use indexmap::map::Entry as MemberEntry;
 use smallvec::SmallVec;
 
+use super::early_changes::{EarlyChanges, PacketOrigin};
 use super::hashes::LocalHashes;
 use super::recipient::Recipient;
 use super::room_events::RoomWatcher;
@@ -32,6 +33,7 @@ pub(super) struct Shard {
     /// Sockets that replicated packets skip, each with the log position up to which it has its
     /// packets. Usually empty.
     pub(super) orphaned: HashMap<u32, LogPosition, FixedState>,
+    pub(super) early: EarlyChanges,
     /// Number of the current visit, so that a socket in several rooms of a target is visited once.
     visit: u64,
     /// Usually empty.
@@ -102,6 +104,7 @@ impl Shard {
             self.notify_left(slot, room, *id);
             self.forget_member(slot, room);
         }
+        self.early.forget_socket(slot);
         self.free.push(slot);
         Some(socket.recipient)
     }
@@ -233,14 +236,14 @@ impl Shard {
             return;
         }
         self.visit += 1;
-        let Self { slots, sockets, rooms, visit, values, orphaned, .. } = self;
+        let Self { slots, sockets, rooms, visit, values, orphaned, early, .. } = self;
         let Checks { target, plane, .. } = *checks;
         let mut visit_socket = |socket: &mut LocalSocket, slot: u32| {
             if socket.visited == *visit || is_skipped(orphaned, slot, plane) {
                 return;
             }
             socket.visited = *visit;
-            if checks.pass(socket, slot, rooms) {
+            if checks.pass(socket, slot, rooms, early) {
                 visitor(socket);
             }
         };
@@ -275,10 +278,11 @@ impl Shard {
                 continue;
             }
             for (slot, membership) in rooms.get(room).into_iter().flatten() {
-                if membership.counts(plane)
-                    && let Some(socket) = &mut sockets[*slot as usize]
-                {
+                let Some(socket) = &mut sockets[*slot as usize] else { continue };
+                if checks.is_member(*membership, *slot, room, early) {
                     visit_socket(socket, *slot);
+                } else if membership.replicated && checks.origin.is_some() {
+                    socket.sent.note_skipped();
                 }
             }
         }
@@ -292,15 +296,15 @@ impl Shard {
         visitor: &mut impl FnMut(&mut LocalSocket),
     ) {
         self.visit += 1;
-        let Self { sockets, rooms, visit, orphaned, .. } = self;
+        let Self { sockets, rooms, visit, orphaned, early, .. } = self;
         let plane = checks.plane;
         for room in part {
             for (slot, membership) in rooms.get(room).into_iter().flatten() {
-                if membership.counts(plane)
+                if checks.is_member(*membership, *slot, room, early)
                     && !is_skipped(orphaned, *slot, plane)
                     && let Some(socket) = &mut sockets[*slot as usize]
                     && std::mem::replace(&mut socket.visited, *visit) != *visit
-                    && checks.pass(socket, *slot, rooms)
+                    && checks.pass(socket, *slot, rooms, early)
                 {
                     visitor(socket);
                 }
@@ -333,14 +337,29 @@ fn is_skipped(orphaned: &HashMap<u32, LogPosition, FixedState>, slot: u32, plane
 pub(super) struct Checks<'a> {
     target: &'a Target,
     plane: Plane,
+    /// `None` unless the packet is in the log.
+    origin: Option<PacketOrigin>,
     worker: Option<u64>,
     except: Exclusions<'a>,
 }
 
 impl<'a> Checks<'a> {
-    pub(super) fn new(target: &'a Target, plane: Plane) -> Self {
+    pub(super) fn new(target: &'a Target, plane: Plane, origin: Option<PacketOrigin>) -> Self {
         let except = Exclusions::new(target.excluded_rooms());
-        Self { target, plane, worker: target.worker(), except }
+        Self { target, plane, origin, worker: target.worker(), except }
+    }
+
+    #[inline]
+    fn is_member(
+        &self,
+        membership: RoomMembership,
+        slot: u32,
+        room: &str,
+        early: &EarlyChanges,
+    ) -> bool {
+        let origin = self.origin.filter(|_| membership.has_early_change);
+        let by_early_change = origin.and_then(|origin| early.is_member(slot, room, origin));
+        by_early_change.unwrap_or_else(|| membership.counts(self.plane))
     }
 
     fn pass(
@@ -348,13 +367,14 @@ impl<'a> Checks<'a> {
         socket: &LocalSocket,
         slot: u32,
         rooms: &HashMap<ByteString, RoomMembers, FixedState>,
+        early: &EarlyChanges,
     ) -> bool {
         let is_in = |room: &str| {
             room.as_bytes() == socket.recipient.id.as_bytes()
                 || rooms
                     .get(room)
                     .and_then(|members| members.get(&slot))
-                    .is_some_and(|membership| membership.counts(self.plane))
+                    .is_some_and(|membership| self.is_member(*membership, slot, room, early))
         };
         socket.recipient.is_served_by(self.worker)
             && !self.except.exclude(|| socket.recipient.id, &socket.rooms, is_in)

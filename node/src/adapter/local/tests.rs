@@ -144,7 +144,7 @@ fn replicated_packets_skip_orphaned_sockets() {
     assert_eq!(met(&local, &to(&[a.id.as_str()]), Plane::Replicated), []);
     let mut parts = Vec::new();
     let rooms: [&[ByteString]; 1] = [&["x".into()]];
-    local.visit_parts(&rooms, &all, Plane::Replicated, None, |recipient, _, _| {
+    local.visit_parts(&rooms, &all, Plane::Replicated, None, None, |recipient, _, _| {
         parts.push(recipient.id)
     });
     assert_eq!(parts, [b.id]);
@@ -438,7 +438,7 @@ fn visited(
     target: &Target,
 ) -> Vec<(SocketId, usize, bool)> {
     let mut visited = Vec::new();
-    local.visit_parts(parts, target, Plane::Replicated, None, |recipient, part, is_last| {
+    local.visit_parts(parts, target, Plane::Replicated, None, None, |recipient, part, is_last| {
         visited.push((recipient.id, part, is_last));
     });
     visited
@@ -467,4 +467,57 @@ fn parts_are_visited_in_order_and_each_sockets_last_one_is_marked() {
         ..Target::default()
     };
     assert_eq!(visited(&local, &parts, &filtered), [(c, 2, true)]);
+}
+
+const WORKER_NODE: u64 = 1;
+const OTHER_NODE: u64 = 2;
+
+/// The log indexes from 1 to 6 at which a packet of `sender` reaches any socket.
+fn reaching(local: &Local, target: &Target, sender: u64) -> Vec<u64> {
+    let reaches = |index: &u64| {
+        let (origin, mut is_reached) = (PacketOrigin { index: *index, sender }, false);
+        local
+            .visit_recipients(target, Plane::Replicated, Some(origin), None, |_| is_reached = true);
+        is_reached
+    };
+    (1..=6).filter(reaches).collect()
+}
+
+#[test]
+fn early_changes_count_in_their_order_for_the_entries_that_follow_their_calls() {
+    let (local, socket, room) = (Local::new(1), recipient(), ["r".into()]);
+    local.insert(socket.clone(), &[], None, |_| {});
+    let begin = |action, after_index| {
+        let change = EarlyChange { action, after_index, exempt_sender: None };
+        local.begin_early_change(&socket.id, &room, change).unwrap()
+    };
+    let (join, leave) = (begin(RoomAction::Join, 2), begin(RoomAction::Leave, 4));
+    assert_eq!(reaching(&local, &to(&["r"]), OTHER_NODE), [3, 4]);
+    let outside = Target { except: room.iter().cloned().collect(), ..Target::default() };
+    assert_eq!(reaching(&local, &outside, OTHER_NODE), [1, 2, 5, 6]);
+
+    local.commit_rooms(&socket.id, &room, RoomAction::Join);
+    local.end_early_change(&socket.id, &room, join);
+    assert_eq!(reaching(&local, &to(&["r"]), OTHER_NODE), [1, 2, 3, 4]);
+    local.commit_rooms(&socket.id, &room, RoomAction::Leave);
+    local.end_early_change(&socket.id, &room, leave);
+    assert!(!local.may_match(&to(&["r"])));
+}
+
+#[test]
+fn early_join_spares_the_emits_of_its_worker_and_ends_with_its_failure_or_its_socket() {
+    let (local, socket, room) = (Local::new(1), recipient(), ["r".into()]);
+    let exempt_sender = Some(WORKER_NODE);
+    let change = EarlyChange { action: RoomAction::Join, after_index: 5, exempt_sender };
+    local.insert(socket.clone(), &[], None, |_| {});
+    let failed = local.begin_early_change(&socket.id, &room, change).unwrap();
+    assert_eq!(reaching(&local, &to(&["r"]), OTHER_NODE), [6]);
+    assert!(reaching(&local, &to(&["r"]), WORKER_NODE).is_empty());
+    local.end_early_change(&socket.id, &room, failed);
+    assert!(local.rooms_of(&socket.id).is_empty());
+
+    local.begin_early_change(&socket.id, &room, change);
+    local.remove(&socket.id);
+    local.insert(recipient(), &[], None, |_| {});
+    assert!(reaching(&local, &to(&["r"]), OTHER_NODE).is_empty());
 }

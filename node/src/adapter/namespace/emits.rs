@@ -196,6 +196,7 @@ impl Adapter {
         }
         let events = self.deliver(Outgoing {
             position: None,
+            origin: None,
             target: &target,
             payload: &payload,
             plane: Plane::Direct,
@@ -292,6 +293,7 @@ impl Adapter {
         // see this packet.
         let _events = self.deliver(Outgoing {
             position: None,
+            origin: None,
             target: &packet.target,
             payload: &packet.payload,
             plane: Plane::Replicated,

@@ -9,6 +9,7 @@ use bytestring::ByteString;
 use super::Adapter;
 use crate::adapter::acks::AckReport;
 use crate::adapter::acks::Requester;
+use crate::adapter::local::early_changes::PacketOrigin;
 use crate::adapter::local::recipient::Recipient;
 use crate::adapter::local::room_membership::Plane;
 use crate::adapter::local::sent_packets::Progress;
@@ -45,6 +46,8 @@ impl OutgoingEvents {
 pub(in crate::adapter) struct Outgoing<'a> {
     /// Its position in the log. `None` for a direct packet, and for one that skips the log.
     pub(in crate::adapter) position: Option<LogPosition>,
+    /// Set for each packet in the log, also for a volatile one.
+    pub(in crate::adapter) origin: Option<PacketOrigin>,
     pub(in crate::adapter) target: &'a Target,
     pub(in crate::adapter) payload: &'a Payload,
     pub(in crate::adapter) plane: Plane,
@@ -119,7 +122,7 @@ impl Adapter {
         rest: &Target,
         outgoing: Outgoing<'_>,
     ) -> OutgoingEvents {
-        let Outgoing { position, target, plane, flags, .. } = outgoing;
+        let Outgoing { position, origin, target, plane, flags, .. } = outgoing;
         let stamp = self.stamper().for_parts(position);
         let mut encoded: Vec<[Option<Arc<Encoded>>; 3]> = vec![[None, None, None]; parts.len()];
         let marks = match (&self.recovery, position) {
@@ -135,7 +138,8 @@ impl Adapter {
         let excluding = Target { rooms: Rooms::new(), ..target.clone() };
         let kept = self.kept_at(outgoing);
         let observer = self.cluster.observer.active();
-        self.local.visit_parts(&rooms, &excluding, plane, kept, |recipient, part, is_last| {
+        let local = &self.local;
+        local.visit_parts(&rooms, &excluding, plane, origin, kept, |recipient, part, is_last| {
             let is_last = marks.completes_packet(&recipient.id, is_last);
             let [by_offset @ .., padded] = &mut encoded[part];
             let event = &parts[part].payload;
@@ -168,7 +172,8 @@ impl Adapter {
     /// Pushes a packet to this node's sockets that match `target`. It is encoded once for all of
     /// them.
     fn push_to_sockets(&self, outgoing: Outgoing<'_>) -> OutgoingEvents {
-        let Outgoing { position, target, payload: unstamped, plane, flags, requester } = outgoing;
+        let Outgoing { position, target, payload: unstamped, plane, flags, requester, .. } =
+            outgoing;
         // A packet that expects an ack gets no offset: the client appends the callback to the
         // arguments, and looks for an offset only in the last one.
         let stamped = LazyCell::new(|| {
@@ -192,7 +197,8 @@ impl Adapter {
         let is_reported = is_observed || self.any_outgoing_listeners();
         let mut listening = OutgoingEvents::default();
         let mut observed = Vec::new();
-        self.local.visit_recipients(target, plane, self.kept_at(outgoing), |recipient| {
+        let kept = self.kept_at(outgoing);
+        self.local.visit_recipients(target, plane, outgoing.origin, kept, |recipient| {
             let packet = if needs_padding && recipient.gets_notice() {
                 padded.get_or_insert_with(|| self.encode_padded(payload(), flags))
             } else {

@@ -1,6 +1,7 @@
 //! The adapter of one namespace on one node. This file has its state. Its operations are in:
 //!
 //! - `sockets`: proposes new sockets, joins and leaves, and the ends of sockets.
+//! - `early_rooms`: lets a worker's join or leave count before its commit.
 //! - `matching_joins`: remembers the joins of many sockets until they are applied.
 //! - `emits`: sends a packet through the log or directly, and queues the ack of a handler behind it.
 //! - `direct_routes`: chooses the nodes that get a direct packet.
@@ -12,6 +13,7 @@
 
 mod direct_order;
 mod direct_routes;
+pub(super) mod early_rooms;
 pub(super) mod emits;
 pub(super) mod fan_out;
 mod lag_checks;
@@ -80,6 +82,8 @@ pub struct Adapter {
     connecting: Mutex<ConnectingMap>,
     pub(super) recovery: Option<Recovery>,
     next_ack_id: AtomicU64,
+    /// The log index of the last ticket whose wanted packets the delivery task has chosen.
+    pub(super) fetched_index: AtomicU64,
     /// See `SocketUp::parent`.
     parent_key: AtomicU64,
     pub(super) pending_packets: PendingPackets,
@@ -123,6 +127,7 @@ impl Adapter {
             connecting: Mutex::default(),
             recovery: recovery.map(|(config, limit)| Recovery::new(config, limit)),
             next_ack_id: AtomicU64::new(0),
+            fetched_index: AtomicU64::new(0),
             parent_key: AtomicU64::new(0),
             pending_packets: PendingPackets::default(),
             matching_joins: Arc::default(),

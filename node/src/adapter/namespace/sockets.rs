@@ -24,12 +24,16 @@
 //! - If the node loses its quorum, the socket [continues](Adapter::accept_without_commit) without
 //!   being committed. Its joins fail until the cluster knows it.
 //!
+//! If the namespace has connect handlers, the CONNECT then waits for their joins and session
+//! writes: see `local/connect_hold.rs`.
+//!
 //! # Rooms
 //!
 //! Proposes joins and leaves.
 //!
 //! On this node, a join counts for direct packets as soon as it is called. When it is committed,
-//! the delivery task makes it count for replicated packets too, and then answers the receipt.
+//! the delivery task makes it count for replicated packets too, and then answers the receipt. A
+//! worker's join can count for them earlier: see `early_rooms.rs`.
 //!
 //! # Ends
 //!
@@ -198,7 +202,8 @@ impl Adapter {
                 self.local.insert(recipient, &[], None, |recipient| {
                     // The phase first, as in `ConnectAnswer::send`.
                     recipient.advance(Phase::Provisional);
-                    recipient.outbox.push_and_nudge(connect);
+                    recipient.push_connect([connect]);
+                    recipient.outbox.nudge();
                 });
                 receipt
             }
@@ -553,9 +558,7 @@ impl Adapter {
         }
         drop(connecting);
         self.local.remove_recipient(recipient);
-        if let Some(mut held) = recipient.held_packets() {
-            held.clear(&recipient.outbox);
-        }
+        recipient.clear_held_packets();
         self.set_outgoing_listeners(recipient, false);
         for requester in recipient.take_pending_acks() {
             self.cluster.report_ack(requester, AckReport::Ended);
@@ -649,6 +652,7 @@ impl Adapter {
     /// Queues the DISCONNECT. The connection's task does the rest when it wakes up.
     fn send_disconnect(&self, recipient: &Recipient, phase: Phase) {
         let mut held = recipient.held_packets();
+        recipient.finish_connect_hold(true);
         // The phase first: the client may connect again as soon as it gets the packet.
         if recipient.advance(phase) {
             if let Some(held) = &mut held {

@@ -104,7 +104,7 @@ pub struct Outbox {
 struct OutboxExtras {
     /// See [`Outbox::watch_drains`].
     drains: OnceLock<watch::Sender<()>>,
-    /// The size of the packets that wait for the checks of recovered sockets.
+    /// The size of the packets that wait for a CONNECT, or for the check of a recovered socket.
     held_bytes: AtomicUsize,
     /// See [`Outbox::set_parser_limits`].
     parser_limits: OnceLock<ParserLimits>,
@@ -237,6 +237,18 @@ impl Outbox {
         let pushed = self.push_own(packet);
         self.nudge();
         pushed
+    }
+
+    /// Queues a packet that was held back for this client, even if the connection is closing. The
+    /// hold has applied the limits.
+    pub(in crate::adapter) fn push_overdue(&self, packet: Arc<Encoded>) {
+        let mut inner = self.inner.locked();
+        if !inner.is_discarded {
+            metrics::DELIVERIES.add(1);
+            inner.bytes += packet.frames().len();
+            inner.queue.push_back(packet);
+            wake(inner);
+        }
     }
 
     fn queue(&self, mut inner: MutexGuard<'_, OutboxQueue>, packet: Arc<Encoded>) -> Pushed {

@@ -45,7 +45,7 @@ impl Adapter {
         let packet = self.encode(Kind::Event, ack_id, &event);
         let outbox = &recipient.outbox;
         let Some(mut held) = recipient.held_packets() else {
-            outbox.push_own(packet);
+            recipient.push_own(packet);
             return answers;
         };
         held.push_from_check(packet, outbox);

@@ -83,13 +83,13 @@ impl ConnectAnswer {
     /// Moves the socket to `phase` first, because the client may react to its CONNECT at once.
     pub(in crate::adapter) fn send(self, recipient: &Recipient, phase: Phase) {
         let mut deferred = recipient.deferred_events();
-        recipient.advance(phase);
-        recipient.outbox.push_own(self.connect);
-        if let Some(deferred) = &mut deferred {
-            for packet in self.notice.into_iter().chain(deferred.take()) {
-                recipient.outbox.push_own(packet);
-            }
+        if phase != Phase::Connected {
+            // No connect handler will run.
+            recipient.finish_connect_hold(true);
         }
+        recipient.advance(phase);
+        let events = deferred.iter_mut().flat_map(|deferred| deferred.take());
+        recipient.push_connect(std::iter::once(self.connect).chain(self.notice).chain(events));
         recipient.outbox.nudge();
     }
 

@@ -46,8 +46,8 @@ use crate::protocol::socketio::Payload;
 use crate::protocol::socketio::codec::Kind;
 use crate::raft::{ChangeResult, Receipt};
 use crate::state::{
-    Backlog, Change, ClaimKey, EmptySpan, LogPosition, Login, MissedDisconnect, NodeId, Outcome,
-    Pid, Recovered, SharedPacket, SocketClaim, SocketId, State, Target, WindowPacket,
+    Backlog, Change, ClaimKey, EmptySpan, LogPosition, Login, MissedDisconnect, NO_CLAIM, NodeId,
+    Outcome, Pid, Recovered, SharedPacket, SocketClaim, SocketId, State, Target, WindowPacket,
 };
 use crate::util::errors::ErrorKind;
 use crate::util::limits::{WarningLimit, shorten};
@@ -156,7 +156,9 @@ impl Adapter {
         let (socket, claim) = (recipient.id, recipient.claim);
         let may_return = may_recover(recipient.phase(), claim, recipient.outbox.revision())
             || recipient.held_packets().is_some_and(|held| held.may_claim_again);
-        if self.recovery_of(recipient).is_none() || !may_return {
+        // The client of a new socket learns its `pid` from the CONNECT.
+        let lacks_pid = claim == NO_CLAIM && recipient.lacks_connect();
+        if self.recovery_of(recipient).is_none() || !may_return || lacks_pid {
             return self.leave_namespace(recipient);
         }
         if recipient.phase() == Phase::Connecting {

@@ -406,6 +406,7 @@ impl WorkerAgent {
                 if link.has_node_ended() && !link.pending.is_empty() {
                     link.outage.handle_loss(Some(true));
                 }
+                link.fail_connects();
                 link.park_calls();
                 for (socket, ack) in
                     self.channels.routers.iter_mut().flat_map(|it| it.take_unsent_acks())

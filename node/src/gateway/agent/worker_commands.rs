@@ -11,6 +11,7 @@ use super::cores::link_phase::LinkStep;
 use super::link::worker_stream::StreamEnd;
 use super::routers::agent_claims::{disconnect_at_router, settle_claims};
 use super::routers::channels::send_now;
+use super::routers::early_rooms::may_wait_for_next_message;
 use super::warnings::{Refused, code};
 #[cfg(feature = "planted-bugs")]
 use crate::gateway::planted::GatewayBug;
@@ -33,7 +34,11 @@ impl WorkerAgent {
             return self.incoming.frames.clear();
         }
         // The changes and the `done` of a message share one log entry: see `router_channel.rs`.
+        let defers = may_wait_for_next_message(&self.link, &self.incoming.frames);
         self.link.queue().together(|| {
+            if defers {
+                self.link.cluster.raft().proposals().defer_group();
+            }
             while self.has_ready_frame()
                 && let Some(mut frame) = self.incoming.frames.pop_front()
             {
@@ -44,6 +49,9 @@ impl WorkerAgent {
             self.data.finish_entry(&self.link, &self.incoming.frames);
             self.flush_message();
         });
+        if std::mem::replace(&mut self.incoming.is_deferred, defers) && !defers {
+            self.link.cluster.raft().proposals().flush();
+        }
         settle_claims(&mut self.link, &mut self.channels);
         self.listing.retry_unlisting(&mut self.link);
     }

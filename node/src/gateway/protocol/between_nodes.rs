@@ -6,7 +6,8 @@ use bytes::Bytes;
 use bytestring::ByteString;
 
 use super::{Abilities, AgentUpdate, RouterSlot, SocketNumber};
-use crate::state::{Incarnation, NodeId, Owner};
+use crate::adapter::EarlyChange;
+use crate::state::{Incarnation, NodeId, Owner, Rooms};
 
 /// How often each end of a channel sends a heartbeat.
 pub(crate) const TICK: Duration = Duration::from_millis(500);
@@ -69,6 +70,16 @@ pub(crate) enum NoticeContent {
         socket: SocketNumber,
         ack: u64,
     },
+    /// From an agent, directly: its worker has called a join or a leave, which is not committed yet.
+    /// The numbers of one agent rise.
+    EarlyRooms {
+        number: u64,
+        socket: SocketNumber,
+        rooms: Rooms,
+        change: EarlyChange,
+    },
+    /// From an agent, through the log: follows the change of the `EarlyRooms` with this number.
+    EarlyRoomsEnd(u64),
     Heartbeat,
     /// From an agent: a heartbeat with the number of its worker's connections from other routers.
     OtherConnections(usize),

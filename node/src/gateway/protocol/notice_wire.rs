@@ -10,8 +10,9 @@ use super::between_nodes::{ChannelId, Ends, Notice, NoticeContent, RecoveredSock
 use super::from_worker::Abilities;
 use super::router_numbers::{ConnectionNumber, SocketNumber};
 use super::to_worker::AgentUpdate;
+use crate::adapter::EarlyChange;
 use crate::protocol::socketio::Payload;
-use crate::state::{AddressedNotice, Owner};
+use crate::state::{AddressedNotice, Owner, RoomAction};
 
 impl Notice {
     pub(crate) fn encode(&self) -> Payload {
@@ -65,6 +66,17 @@ fn content_to_wire(content: &NoticeContent) -> Content {
             Content::Replies(proto::Replies { number, is_last, needs_confirmation, has_failed })
         }
         NoticeContent::Ack { socket, ack } => Content::Ack(proto::Ack { socket: socket.0, ack }),
+        NoticeContent::EarlyRooms { number, socket, ref rooms, change } => {
+            Content::EarlyRooms(proto::EarlyRooms {
+                number,
+                socket: socket.0,
+                rooms: rooms.iter().map(ByteString::to_string).collect(),
+                joins: change.action == RoomAction::Join,
+                after_index: change.after_index,
+                exempt_sender: change.exempt_sender,
+            })
+        }
+        NoticeContent::EarlyRoomsEnd(number) => Content::EarlyRoomsEnd(number),
         NoticeContent::Heartbeat => Content::Heartbeat(proto::Empty {}),
         NoticeContent::OtherConnections(count) => Content::OtherConnections(count as u64),
         NoticeContent::Closed => Content::Closed(proto::Empty {}),
@@ -99,6 +111,17 @@ fn content_from_wire(content: Content) -> Option<NoticeContent> {
         Content::Ack(proto::Ack { socket, ack }) => {
             NoticeContent::Ack { socket: SocketNumber(socket), ack }
         }
+        Content::EarlyRooms(early) => NoticeContent::EarlyRooms {
+            number: early.number,
+            socket: SocketNumber(early.socket),
+            rooms: early.rooms.into_iter().map(ByteString::from).collect(),
+            change: EarlyChange {
+                action: if early.joins { RoomAction::Join } else { RoomAction::Leave },
+                after_index: early.after_index,
+                exempt_sender: early.exempt_sender,
+            },
+        },
+        Content::EarlyRoomsEnd(number) => NoticeContent::EarlyRoomsEnd(number),
         Content::Heartbeat(_) => NoticeContent::Heartbeat,
         Content::OtherConnections(count) => NoticeContent::OtherConnections(count.try_into().ok()?),
         Content::Closed(_) => NoticeContent::Closed,
@@ -218,6 +241,18 @@ mod tests {
             NoticeContent::EndsReply(Ends::OfNode(Owner { node: 2, incarnation: 3 })),
         ] {
             let notice = Notice::new(ChannelId { node: 1, agent: 0, slot: 0 }, 0, content);
+            assert_eq!(Notice::decode(&notice.encode()), Some(notice));
+        }
+    }
+
+    #[test]
+    fn notices_about_early_rooms_survive_their_form() {
+        let change =
+            EarlyChange { action: RoomAction::Leave, after_index: 9, exempt_sender: Some(0) };
+        let (socket, rooms) = (SocketNumber(1024), [ByteString::from("a")].into_iter().collect());
+        let begin = NoticeContent::EarlyRooms { number: 4, socket, rooms, change };
+        for content in [begin, NoticeContent::EarlyRoomsEnd(4)] {
+            let notice = Notice::new(ChannelId { node: 1, agent: 2, slot: 3 }, 0, content);
             assert_eq!(Notice::decode(&notice.encode()), Some(notice));
         }
     }

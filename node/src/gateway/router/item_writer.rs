@@ -37,6 +37,9 @@ impl ItemWriter<'_> {
                 frames.push("connected", format_args!("{}", socket.with_slot(slot)));
                 updates.push(AgentUpdate::Connected(socket.with_slot(slot)));
             }
+            Item::Admitted(socket) => {
+                frames.push("admitted", format_args!("{}", socket.with_slot(slot)))
+            }
             Item::Answer { request, payload } => {
                 let count = payload.attachments.len();
                 frames.push("answer", format_args!("{request},{},{count}", payload.json));

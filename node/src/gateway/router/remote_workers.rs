@@ -6,6 +6,7 @@ use tokio::sync::Notify;
 use tracing::warn;
 
 use super::WorkerId;
+use crate::adapter::EarlyRooms;
 #[cfg(feature = "planted-bugs")]
 use crate::gateway::planted::GatewayBug;
 use crate::gateway::protocol::{
@@ -14,6 +15,7 @@ use crate::gateway::protocol::{
     parse_message,
 };
 use crate::gateway::{FastMap, Gateway};
+use crate::protocol::engineio::ServerCause;
 use crate::protocol::socketio::Payload;
 use crate::raft::{OutOfService, Receipt};
 use crate::state::{Incarnation, NodeId};
@@ -40,6 +42,10 @@ pub(crate) struct RemoteWorker {
     /// Set when the router closes the worker's clients before the channel ends. It is the receipt
     /// of the notice that tells the agent.
     early_close: Option<Receipt>,
+    /// The worker's uncommitted joins and leaves, by their numbers. They end with the channel.
+    early_rooms: FastMap<u64, EarlyRooms>,
+    /// The highest number of an `EarlyRoomsEnd`. The log can overtake a direct notice.
+    last_early_end: u64,
 }
 
 impl RemoteWorker {
@@ -62,6 +68,21 @@ impl Gateway {
             return self.handle_offer(&mut workers, notice);
         };
         let id = worker.id;
+        match notice.content {
+            NoticeContent::EarlyRooms { number, socket, rooms, change } => {
+                let handle = self.router().sockets.get(&socket).map(|it| it.socket.clone());
+                if let Some(socket) = handle.filter(|_| number > worker.last_early_end) {
+                    let early = socket.adapter().count_early(socket.id(), rooms, change);
+                    worker.early_rooms.extend(early.map(|early| (number, early)));
+                }
+                return;
+            }
+            NoticeContent::EarlyRoomsEnd(number) => {
+                worker.last_early_end = worker.last_early_end.max(number);
+                return drop(worker.early_rooms.remove(&number));
+            }
+            _ => {}
+        }
         worker.liveness.handle_notice();
         worker.frames.confirm(notice.received);
         if !worker.parts.is_empty() {
@@ -86,6 +107,9 @@ impl Gateway {
             let is_last = matches!(content, NoticeContent::Replies { is_last: true, .. });
             let frames = parse_message(&text, attachments).into_iter().flatten();
             let has_failed = matches!(content, NoticeContent::Replies { has_failed: true, .. });
+            if has_failed {
+                self.route(|router, _| router.fail_connects(id, ServerCause::SocketNotCommitted));
+            }
             for command in frames.filter_map(|frame| frame.command) {
                 match command {
                     WorkerCommand::Reply(socket, WorkerReply::Ack(_, ack)) if has_failed => {
@@ -142,6 +166,8 @@ impl Gateway {
             replies: InOrder::new(),
             wake: wake.clone(),
             early_close: None,
+            early_rooms: FastMap::default(),
+            last_early_end: 0,
         };
         workers.insert(channel, worker);
         self.io.cluster().spawn(self.clone().run_channel(channel, wake));

@@ -1,6 +1,6 @@
 //! The real socket behind a number of the router: reads its facts, and performs its actions.
 
-use std::mem::replace;
+use std::mem::{replace, take};
 use std::sync::Arc;
 
 use bytestring::ByteString;
@@ -14,6 +14,8 @@ use super::dropped_events::{
 };
 use crate::adapter::{OutboxSize, Phase};
 use crate::gateway::FastMap;
+#[cfg(feature = "planted-bugs")]
+use crate::gateway::planted::GatewayBug;
 use crate::gateway::protocol::{SocketAction, SocketNumber};
 use crate::gateway::room_limits::{exceeded_limit, log_disconnect};
 use crate::protocol::engineio::ServerCause;
@@ -32,6 +34,8 @@ pub(super) struct SocketHandle {
     /// Set while the node's middleware waits for a verdict.
     middleware: Option<VerdictSender>,
     expects_acks: bool,
+    /// Whether the CONNECT waits for the worker.
+    holds_connect: bool,
     /// Whether its `socket.data` is copied to the replicated state.
     pub(super) copies_data: bool,
     /// The worker's last `data`, which is the base of the next patch from its agent.
@@ -102,6 +106,7 @@ impl SocketHandle {
             socket,
             middleware,
             expects_acks,
+            holds_connect: false,
             copies_data,
             reported_data: None,
             session_revision,
@@ -133,6 +138,21 @@ impl SocketHandle {
             }
             SocketStep::CancelAdmission => self.middleware = None,
             SocketStep::Admit => recipient.admit(),
+            #[cfg(feature = "planted-bugs")]
+            SocketStep::HoldConnect if GatewayBug::ConnectPrecedesJoins.is_planted() => {}
+            SocketStep::HoldConnect => {
+                self.holds_connect = self.holds_connect || recipient.extend_connect_hold();
+            }
+            SocketStep::ReleaseConnect => {
+                if take(&mut self.holds_connect) {
+                    recipient.release_connect();
+                }
+            }
+            SocketStep::FailConnect(cause) => {
+                if take(&mut self.holds_connect) {
+                    recipient.fail_connect(cause);
+                }
+            }
             SocketStep::FailCheck(refusal) => self.fail_check(refusal.as_deref()),
             SocketStep::Refuse(error) => {
                 let sid = &socket.handshake().sid;

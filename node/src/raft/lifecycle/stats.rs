@@ -58,6 +58,12 @@ impl Raft {
         HealthStats { is_working_leader, open_sync, lag, members_lag, members_clock_offset }
     }
 
+    /// The index of the last log entry that this node has, committed or not.
+    pub(crate) fn received_index(&self) -> u64 {
+        let last = self.shared.consensus.metrics().borrow_watched().last_log_index;
+        last.unwrap_or(0).max(self.applied_index())
+    }
+
     pub fn stats(&self) -> RaftStats {
         let metrics = self.shared.consensus.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();

@@ -137,6 +137,11 @@ impl ProposalQueue {
         pushed.map_err(|(error, _waiter)| error)
     }
 
+    /// Makes the changes of the open group deferrable, so that later ones can share their entry.
+    pub(crate) fn defer_group(&self) {
+        self.queue.defer_group();
+    }
+
     /// Proposes the deferrable changes now.
     pub(crate) fn flush(&self) {
         self.queue.flush();

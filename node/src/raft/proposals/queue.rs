@@ -163,6 +163,10 @@ impl ChangeQueue {
         Ok(())
     }
 
+    pub(super) fn defer_group(&self) {
+        self.contents.locked().is_group_deferred = true;
+    }
+
     /// Proposes the deferrable changes now.
     pub(super) fn flush(&self) {
         let was_deferred = self.contents.locked().end_deferral();

@@ -113,6 +113,8 @@ pub(super) struct QueueContents {
     is_group_open: bool,
     /// Whether the `ProposeTask` waits for the end of the group.
     is_group_awaited: bool,
+    /// Whether the changes of the open group are deferrable.
+    pub(super) is_group_deferred: bool,
 }
 
 impl QueueContents {
@@ -126,6 +128,7 @@ impl QueueContents {
             group: 0,
             is_group_open: false,
             is_group_awaited: false,
+            is_group_deferred: false,
         }
     }
 
@@ -188,6 +191,7 @@ impl QueueContents {
 
     /// Adds an admitted change. Returns whether the `ProposeTask` must be woken.
     pub(super) fn add(&mut self, change: QueuedChange, urgency: Urgency, now: Instant) -> bool {
+        let urgency = if self.is_group_deferred { Urgency::Deferrable } else { urgency };
         let was_empty = self.changes.is_empty();
         self.bytes += change.bytes;
         self.changes.push_back(QueuedChange { group: self.group, ..change });
@@ -213,6 +217,7 @@ impl QueueContents {
     /// Returns whether the `ProposeTask` must be woken.
     pub(super) fn close_group(&mut self) -> bool {
         self.is_group_open = false;
+        self.is_group_deferred = false;
         std::mem::take(&mut self.is_group_awaited)
     }
 

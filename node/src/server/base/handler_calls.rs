@@ -6,7 +6,7 @@
 
 use std::cell::Cell;
 use std::mem::take;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tokio::task;
@@ -14,6 +14,8 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::error::Error;
+use crate::adapter::Recipient;
+use crate::protocol::engineio::ServerCause;
 use crate::util::errors::{ErrorKind, WithCauses};
 use crate::util::limits::WarningLimit;
 use crate::util::lock::Lock as _;
@@ -28,6 +30,8 @@ pub(in crate::server) struct HandlerCalls {
     unawaited: Option<Unawaited>,
     /// An awaited call has failed for a temporary cause.
     has_met_outage: bool,
+    /// The socket whose connect handlers run now, until they first wait.
+    connecting: Weak<Recipient>,
 }
 
 #[derive(Clone, Default)]
@@ -110,6 +114,26 @@ pub(in crate::server) fn begin_unawaited() -> impl FnOnce(Option<ErrorKind>) + S
             acks.into_iter().for_each(|send| send(failure));
         }
     }
+}
+
+/// Runs the connect handlers of a socket. Its CONNECT waits for their joins and session writes.
+pub(in crate::server) fn while_connecting(recipient: &Arc<Recipient>, run: impl FnOnce()) {
+    with_current(|calls| calls.connecting = Arc::downgrade(recipient));
+    run();
+    with_current(|calls| calls.connecting = Weak::new());
+}
+
+/// Lets a change delay the CONNECT, if the running code is a connect handler. The result must learn
+/// whether the cluster has committed the change.
+pub(in crate::server) fn delay_connect() -> Option<impl FnOnce(bool) + Send + 'static> {
+    let recipient = with_current(|calls| calls.connecting.upgrade())?;
+    recipient.extend_connect_hold().then_some(move |is_committed| {
+        if is_committed {
+            recipient.release_connect();
+        } else {
+            recipient.fail_connect(ServerCause::SocketNotCommitted);
+        }
+    })
 }
 
 /// Lets the client of the running handler retry: the handler's next ack is not sent.

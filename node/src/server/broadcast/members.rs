@@ -1,12 +1,23 @@
 //! Reads the members of rooms with presence, for Rust, for workers and for push.
 
-use bytestring::ByteString;
+use std::collections::BTreeSet;
+use std::time::Duration;
 
+use bytestring::ByteString;
+use tokio::time::Instant;
+
+use super::room_names;
 use crate::adapter::Cluster;
 use crate::raft::Status;
 use crate::server::base::presence::RoomMember;
 use crate::state::{Member, RoomKey, Roster};
 use crate::util::errors::ErrorKind;
+
+/// How often a reader looks whether the leader has updated the roster.
+const UPDATE_POLL: Duration = Duration::from_millis(20);
+
+/// The leader updates the roster every 250 ms. This leaves time for an election.
+const MAX_UPDATE_WAIT: Duration = Duration::from_secs(3);
 
 /// Some rooms, with this node's copy of the roster.
 pub(crate) struct MemberLists {
@@ -36,6 +47,45 @@ impl MemberLists {
         rooms.sort_unstable();
         rooms.dedup();
         Ok(Self { roster: raft.read_state(|state| state.presence().roster.clone()), rooms })
+    }
+
+    /// Waits until the roster shows the joins and leaves that this node has applied, and reads the
+    /// rooms again. Returns at once if the roster has them already.
+    pub(crate) async fn updated(mut self, cluster: &Cluster) -> Self {
+        let raft = cluster.raft();
+        let deadline = Instant::now() + MAX_UPDATE_WAIT;
+        let mut awaited: Option<BTreeSet<_>> = None;
+        loop {
+            let view = raft.view();
+            let version = view.presence().version;
+            let mut unannounced = BTreeSet::new();
+            for (number, room) in self.rooms.iter().enumerate() {
+                let names = room_names::to_select(vec![(*room.name).into()]);
+                let has_members =
+                    |name: &&ByteString| !view.nodes_of_room(&room.namespace, name).is_empty();
+                // A room that is named after a socket's id may be stored with a prefix.
+                let guests = names.get(1).filter(has_members);
+                let users = view.unannounced_users(room, guests.unwrap_or(&names[0]));
+                unannounced.extend(users.into_iter().map(|user| (number, user)));
+            }
+            // Later changes do not extend the wait.
+            unannounced.retain(|it| awaited.as_ref().is_none_or(|awaited| awaited.contains(it)));
+            self.roster = view.presence().roster.clone();
+            drop(view);
+            if unannounced.is_empty() {
+                return self;
+            }
+            awaited = Some(unannounced);
+            while raft.read_state(|state| state.presence().version) == version {
+                if Instant::now() >= deadline {
+                    return self;
+                }
+                tokio::time::sleep(UPDATE_POLL).await;
+            }
+            if Instant::now() >= deadline {
+                awaited = Some(BTreeSet::new());
+            }
+        }
     }
 
     pub(crate) fn total(&self) -> usize {

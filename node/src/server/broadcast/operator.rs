@@ -273,14 +273,25 @@ impl Operator {
     /// The setting `presence.rooms` must have the rooms. Members are users and not sockets, so an
     /// operator with an exclusion, a filter or [`local`](Self::local) fails with `BadTarget`. Reads
     /// this node's copy of the state, so this call does not wait. A change shows after about 250 ms.
+    /// After a join or a leave, use [`current_members`](Self::current_members).
     pub fn members(&self) -> Result<Vec<RoomMember>, Error> {
+        Ok(self.member_lists()?.to_values())
+    }
+
+    /// Like [`members`](Self::members), but the result reflects the joins and leaves that you have
+    /// awaited. If one of the rooms has just changed, this takes up to about 250 ms.
+    pub async fn current_members(&self) -> Result<Vec<RoomMember>, Error> {
+        Ok(self.member_lists()?.updated(self.adapter.cluster()).await.to_values())
+    }
+
+    fn member_lists(&self) -> Result<MemberLists, Error> {
         let Target { rooms, except, filter } = &self.target;
         let is_filtered = filter.is_some() || self.invalid.is_some() || self.has_contradiction;
         let is_narrowed = !except.is_empty() || is_filtered;
         if (rooms.is_empty() && !self.is_by_rooms) || is_narrowed || self.flags.local {
             return Err(ErrorKind::BadTarget.into());
         }
-        Ok(MemberLists::read(self.adapter.cluster(), self.adapter.name(), rooms)?.to_values())
+        Ok(MemberLists::read(self.adapter.cluster(), self.adapter.name(), rooms)?)
     }
 
     /// Calls `read` for each selected socket.

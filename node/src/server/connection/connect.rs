@@ -208,6 +208,9 @@ async fn register_socket(
     } else {
         socket.take_middleware_rooms().joined
     };
+    if !socket.namespace_inner().handlers().connect.is_empty() {
+        socket.recipient().hold_connect();
+    }
     let deadline = Instant::now() + QUORUM_TIMEOUT;
     while enter(&mut turn, socket).await {
         if claim.is_none() && start_over_if_outdated(socket, &rooms) {

@@ -81,6 +81,8 @@ pub(crate) struct ConnectionSockets {
     phase_changes: u32,
     /// Whether a socket of this connection has had the `sid` as its id (Engine.IO 3 only).
     is_sid_used: bool,
+    /// Whether a connected socket may still hold its CONNECT, or the packets behind it.
+    has_connect_holds: bool,
     /// CONNECTs that wait until a parent of dynamic namespaces allows their name. Usually empty.
     parent_searches: Vec<ParentSearch>,
     overload: Option<Box<Overload>>,
@@ -191,6 +193,7 @@ impl ConnectionSockets {
             dynamic_count: 0,
             phase_changes: 0,
             is_sid_used: false,
+            has_connect_holds: false,
             parent_searches: Vec::new(),
             overload: None,
             delayed: None,
@@ -280,7 +283,8 @@ impl ConnectionHandler for ConnectionSockets {
     }
 
     fn handle_wake(&mut self) -> bool {
-        let any_accepted = self.handle_phases();
+        let any_released = self.finish_connect_holds();
+        let any_accepted = self.handle_phases() || any_released;
         // The protocol core releases the events that the client sent before its socket was
         // accepted.
         self.handle_outputs();

@@ -16,6 +16,7 @@ use super::{ConnectionSockets, SocketEntry};
 use crate::adapter::{Adapter, ConnectAuth, Recipient};
 use crate::protocol::engineio::{DISCONNECTS_TARGET, ServerCause};
 use crate::server::base::event_values::Reason;
+use crate::server::base::handler_calls;
 use crate::server::handlers::handler;
 use crate::server::objects::handler_call::{Context, Occasion};
 use crate::server::objects::socket_object::Socket;
@@ -43,6 +44,21 @@ impl ConnectionSockets {
         any_accepted
     }
 
+    /// Queues the packets behind each CONNECT that was held and is now sent. A closing connection
+    /// gets all held packets. Returns whether any hold has ended.
+    pub(super) fn finish_connect_holds(&mut self) -> bool {
+        if !std::mem::take(&mut self.has_connect_holds) {
+            return false;
+        }
+        let is_closing = self.outbox.closing().is_some();
+        let mut any_finished = false;
+        for entry in self.sockets.iter().filter(|entry| entry.has_run_connect_handlers()) {
+            any_finished |= entry.socket.recipient().finish_connect_hold(is_closing);
+            self.has_connect_holds |= entry.socket.recipient().has_connect_hold();
+        }
+        any_finished
+    }
+
     /// Handles the phase of one socket, if it is new. Returns whether the CONNECT of the socket
     /// was accepted.
     fn handle_phase(&mut self, namespace: &str) -> bool {
@@ -66,12 +82,13 @@ impl ConnectionSockets {
                 if self.core.has_queued_events() {
                     self.flush_proposals();
                 }
-                return true;
+                return !socket.recipient().has_connect_hold();
             }
             PhaseStep::Accept { was_provisional } => {
                 entry.handled = Handled::ConnectHandlers;
                 self.accept(&socket);
-                return !was_provisional || socket.recovered();
+                let is_answered = !socket.recipient().has_connect_hold();
+                return is_answered && (!was_provisional || socket.recovered());
             }
             PhaseStep::Forget => {
                 drop(self.remove_socket(namespace));
@@ -147,6 +164,16 @@ impl ConnectionSockets {
 
     /// Tells the protocol core that the client is connected, and runs the connect handlers.
     fn accept(&mut self, socket: &Socket) {
+        handler_calls::while_connecting(socket.recipient(), || self.run_connect_handlers(socket));
+        self.has_connect_holds |= socket.recipient().has_connect_hold();
+        socket.recipient().release_connect();
+        // A handler may have closed the connection, which then has no later turn.
+        if self.has_connect_holds && self.outbox.closing().is_some() {
+            self.finish_connect_holds();
+        }
+    }
+
+    fn run_connect_handlers(&mut self, socket: &Socket) {
         if socket.recovered() {
             socket.propose_middleware_rooms();
             socket.resume_data_copy();

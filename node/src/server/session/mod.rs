@@ -114,7 +114,16 @@ impl Session {
     }
 
     fn write(&self, edit: Edit) -> SessionUpdate {
-        let (done, update) = SessionUpdate::pending();
+        let (mut done, update) = SessionUpdate::pending();
+        if let Some(waiter) = done.first_answer.take() {
+            done.first_answer = Some(match handler_calls::delay_connect() {
+                // A write beyond a limit would fail again at the client's next attempt.
+                Some(finish) => waiter.before_result(move |answer| {
+                    finish(!answer.as_ref().is_err_and(|error| error.is_temporary()));
+                }),
+                None => waiter,
+            });
+        }
         let cluster = self.io.cluster();
         if let Some(session_ref) = &self.session_ref {
             session_ref.set_written();

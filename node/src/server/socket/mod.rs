@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::base::error::Error;
-use super::base::socketio2_clients;
+use super::base::{handler_calls, socketio2_clients};
 use super::broadcast::ack_emit::AckEmit;
 use super::broadcast::into_rooms::{IntoRooms, without_duplicates};
 use super::broadcast::operator::{Operator, check_event};
@@ -194,7 +194,8 @@ impl Socket {
     /// When the result is `Ok`, replicated emits to the room from any node reach the socket.
     /// Direct emits of this node reach it as soon as this method has been called, and those of
     /// another node once that node has applied the join. In middleware, the join takes effect when
-    /// the client connects.
+    /// the client connects. If a connect handler joins before it first waits, the client gets its
+    /// CONNECT after the join.
     ///
     /// A socket can be in 16,384 rooms, with names of up to 4,096 bytes. Other joins fail.
     pub fn join(&self, rooms: impl IntoRooms) -> Agreed {
@@ -206,7 +207,7 @@ impl Socket {
         match self.change_middleware_rooms(|it| add_rooms(&mut it.joined, &rooms, limit)) {
             Some(Ok(())) => Receipt::done().into(),
             Some(Err(error)) => Agreed::refused(error),
-            None => self.adapter().join(self.id(), rooms).into(),
+            None => before_connect(self.adapter().join(self.id(), rooms).into()),
         }
     }
 
@@ -223,7 +224,7 @@ impl Socket {
         };
         match self.change_middleware_rooms(remove) {
             Some(()) => Receipt::done().into(),
-            None => self.adapter().leave(self.id(), rooms).into(),
+            None => before_connect(self.adapter().leave(self.id(), rooms).into()),
         }
     }
 
@@ -486,7 +487,7 @@ impl Socket {
             let packet = adapter.encoder().packet(Kind::Ack, adapter.name(), Some(id), payload);
             self.note_ack(id, &packet);
             self.report(Activity::Ack(id, &[&payload.json], &payload.attachments));
-            self.recipient().outbox.push_own(packet);
+            self.recipient().push_own(packet);
         }
     }
 }
@@ -502,6 +503,14 @@ impl SocketHandler for SocketInner {
 
     fn restore(self: Arc<Self>, data: Option<&str>) {
         Socket(self).restore_data(data);
+    }
+}
+
+/// If a connect handler has made this change, its client gets the CONNECT only after the commit.
+fn before_connect(change: Agreed) -> Agreed {
+    match handler_calls::delay_connect() {
+        Some(finish) => change.inspect(finish),
+        None => change,
     }
 }
 

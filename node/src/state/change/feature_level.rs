@@ -83,6 +83,8 @@ impl FeatureLevel {
 
     /// A socket can be in more than 4,096 rooms. A join never makes a socket a guest in the room of
     /// its own id. Snapshots keep format 14.
+    ///
+    /// Gateways announce the uncommitted joins and leaves of workers to the client's node.
     pub(crate) const TWELFTH: Self = Self(12);
 
     /// No node serves below this level, so only the replay of stored logs knows the lower ones.

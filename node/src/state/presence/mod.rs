@@ -6,10 +6,12 @@
 //! - `roster`: the announced members, and the packets for their watchers
 //! - `queue`: the events that the backend has not confirmed
 //! - `tracker`: the leader's comparison. It is not part of the replicated state
+//! - `unannounced`: the differences that a reader of the roster waits for
 
 pub(super) mod queue;
 pub(super) mod roster;
 pub(super) mod tracker;
+mod unannounced;
 
 use std::collections::BTreeMap;
 

@@ -440,7 +440,7 @@ impl Rows {
 }
 
 /// A whole number becomes a text, as in a token.
-fn user_of(session: &Map<String, Value>) -> Option<Arc<str>> {
+pub(super) fn user_of(session: &Map<String, Value>) -> Option<Arc<str>> {
     match session.get(USER_KEY)? {
         Value::String(user) if (1..=MAX_USER_BYTES).contains(&user.len()) => Some((**user).into()),
         Value::Number(user) if !user.is_f64() => Some(user.to_string().into()),

@@ -202,11 +202,13 @@ async fn worker_gets_the_recovered_data_for_its_check_and_can_add_to_it() {
     client.ask("/", "").await;
     let socket = &worker.take("connect").await[1];
     worker.send([json!(["data", socket, {"old": 1}]), json!(["accept", socket])]).await;
+    worker.take("connected").await;
+    worker.send([]).await;
     let accepted: Value = serde_json::from_str(&client.text().await[1..]).unwrap();
     node.io().emit("seen", ());
     let seen: Value = serde_json::from_str(&client.text().await[1..]).unwrap();
     drop(client);
-    for kind in ["connected", "disconnected", "closed"] {
+    for kind in ["disconnected", "closed"] {
         worker.take(kind).await;
     }
     worker.send([]).await;

@@ -94,10 +94,11 @@ async fn socket_moves_at_each_stage_and_its_end_waits_for_a_worker() {
     assert_eq!(connect[5], 0);
     second.send([json!(["accept", connect[1]])]).await;
     second.take("connected").await;
-    drop(second);
-    client.accepted().await;
+    // A client need not wait for the answer to its CONNECT.
     client.send(r#"2["last"]"#).await;
-    drop(client);
+    second.take("event").await;
+    drop(second);
+    client.expect_closed().await;
     gauge(&node, "connections", 0).await;
 
     let mut third = RawWorker::open(&node).await;
@@ -106,6 +107,7 @@ async fn socket_moves_at_each_stage_and_its_end_waits_for_a_worker() {
     third.send([json!(["accept", connect[1]])]).await;
     for kind in ["event", "disconnected", "closed"] {
         third.take(kind).await;
+        third.send([]).await;
     }
 }
 

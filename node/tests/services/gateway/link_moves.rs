@@ -83,6 +83,7 @@ async fn surplus_worker_moves_with_its_epoch_and_gets_each_event_once() {
         epochs.push(connect[7]["epoch"].as_u64().unwrap());
         worker.send([json!(["accept", connect[1]])]).await;
         worker.take("connected").await;
+        worker.send([]).await;
         client.accepted().await;
         (client, connect[1].clone(), connect[7]["remote"] == true)
     };

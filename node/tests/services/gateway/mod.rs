@@ -1,6 +1,7 @@
 //! Tests the application `gateway`. The tests play the workers, frame by frame.
 
 mod admission;
+mod connect_order;
 mod effects;
 mod handover;
 mod handshakes;

@@ -47,6 +47,8 @@ async fn session_that_is_set_before_accept_reaches_the_next_worker() {
         let socket = old.take("connect").await[1].take();
         old.send([json!(["set_session", socket, {"user": "7"}, []]), json!(["accept", socket])])
             .await;
+        old.take("connected").await;
+        old.send([]).await;
         client.accepted().await;
         nodes[1].io().of("/").session(json!({"user": "7"})).emit("from Rust", ()).await.unwrap();
         client.expect(r#"2["from Rust"]"#).await;
@@ -100,6 +102,8 @@ async fn middleware_that_sets_the_same_values_in_another_namespace_writes_nothin
         let socket = worker.allow_namespace().await;
         let set = json!(["set_session", socket, {"team": team}, ["absent"]]);
         worker.send([set, json!(["accept", socket])]).await;
+        while worker.next_frame().await[0] != "connected" {}
+        worker.send([]).await;
         client.accepted().await;
         let namespace = nodes[0].io().of(name);
         let session = namespace.sockets()[0].session();

@@ -43,6 +43,8 @@ class ClusterAdapter extends Adapter {
   /** @type {Map<string, SocketHandle>} by socket id, including the sockets in the middleware */
   handles = new Map();
   #worker;
+  /** The joins and leaves of one call for a selection share one write. */
+  #isChangingSelection = false;
   /** Of the last broadcast. */
   #lastTarget = "";
   #lastStep = -1;
@@ -163,6 +165,7 @@ class ClusterAdapter extends Adapter {
     const handle = this.handles.get(id);
     for (const part of splitNames(names)) handle?.send(kind, part);
     handle?.noteRoomChange();
+    if (!this.#isChangingSelection) handle?.writeRoomChange();
     this.#worker.roomChanges.lastNamespace = this.nsp.name;
   }
 
@@ -406,10 +409,17 @@ class ClusterAdapter extends Adapter {
     if (decision === "drop") return;
     const { local, session } = options.flags ?? {};
     // This worker's copy of a session can be old, so the cluster alone applies a filter.
-    if (local || !session) behindGate(changeOwnSockets);
-    if (local) return;
-    const frame = `${this.#target(kind, options)},${JSON.stringify(argument)}]`;
-    this.#worker.calls.send(frame, NO_ATTACHMENTS, isJoin ? Kind.EFFECT : Kind.REMOVAL);
+    this.#isChangingSelection = true;
+    try {
+      if (local || !session) behindGate(changeOwnSockets);
+    } finally {
+      this.#isChangingSelection = false;
+    }
+    if (!local) {
+      const frame = `${this.#target(kind, options)},${JSON.stringify(argument)}]`;
+      this.#worker.calls.send(frame, NO_ATTACHMENTS, isJoin ? Kind.EFFECT : Kind.REMOVAL);
+    }
+    if (Array.isArray(argument)) this.#worker.dispatcher?.writeRoomChange();
   }
 
   /** @type {Adapter["serverSideEmit"]} */

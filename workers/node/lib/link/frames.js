@@ -7,7 +7,7 @@
  * @typedef {{ check?: "optional" | "required" | null, recovery?: boolean, claim?: string | null }} Login
  * @typedef {Record<string, any>} Json
  *
- * @typedef {["event", s: number, args: unknown[], k: number, ack: number] | ["connected", s: number]
+ * @typedef {["event", s: number, args: unknown[], k: number, ack: number] | ["connected" | "admitted", s: number]
  *   | ["disconnected", s: number, reason: string] | ["error", s: number, message: string]
  *   | ["room", s: number, room: string, joined: boolean] | ["rooms", s: number, rooms: string[]] | ["session", s: number, Json]
  *   | ["outbox", s: number, mark: number, packets: number, bytes: number, open: boolean]} SocketFrame

@@ -40,6 +40,8 @@ const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
 const KERNEL_BYTES = 64 * 1024;
 /** Longer frames go to the WebSocket one by one. Joining 40 frames of 7 kB took ten times as long as encoding them. */
 const MAX_JOINED_LENGTH = 2048;
+/** So many joins and leaves of one tick get a write of their own. The rest of a longer loop shares one, after the tick. */
+const MAX_EARLY_WRITES = 32;
 const RESOLVED = Promise.resolve();
 const NO_MESSAGE = [0];
 /** @type {NodeFrame} replaces a frame that must only count for `done` */
@@ -99,6 +101,8 @@ class Link {
   #bytes = 0;
   #isFlushScheduled = false;
   #isReportScheduled = false;
+  /** The calls of `writeEarly` in this tick. */
+  #earlyWrites = 0;
   /** The slices cover this time, so writes need not read the clock. */
   #isReceiving = false;
   #slices = 0;
@@ -430,6 +434,26 @@ class Link {
     this.#handled = 0;
     this.#frames += last;
     if (this.#frames !== "" || this.#earlierParts.length > 0) this.#sendMessage();
+  }
+
+  /**
+   * Sends the frames so far, before the caller starts other I/O or blocks. Immediate effects stay with their `done`.
+   * @param {boolean} isSeamless whether the frames may include immediate effects of earlier handlers
+   */
+  writeEarly(isSeamless) {
+    if (this.isImmediate || (this.#frames === "" && this.#earlierParts.length === 0)) return;
+    if (this.#earlyWrites === 0)
+      nextTick(() => {
+        const hasSkipped = this.#earlyWrites > MAX_EARLY_WRITES;
+        this.#earlyWrites = 0;
+        if (hasSkipped) this.writeEarly(isSeamless);
+      });
+    if (++this.#earlyWrites > MAX_EARLY_WRITES) return;
+    if (!isSeamless || this.#handled === 0) return this.#sendMessage();
+    // The running handler continues in its step.
+    const { step } = this;
+    this.flush();
+    this.step = step;
   }
 
   #sendMessage() {

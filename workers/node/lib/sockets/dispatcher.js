@@ -536,6 +536,14 @@ class Dispatcher {
     if (String(namespaces) !== String(this.#namespaces)) this.link.send("namespaces", (this.#namespaces = namespaces));
   }
 
+  /** Sends a join or a leave immediately, so that it precedes an emit that the handler causes in another process. */
+  writeRoomChange() {
+    // A flush saves their `data`, which the running handler can still change through a kept reference.
+    const touched = this.#isSeamless && !this.link.isImmediate ? [...this.touched] : [];
+    this.link.writeEarly(this.#isSeamless);
+    for (const handle of touched) handle.touch();
+  }
+
   /** Writes the frames that belong behind the effects of a message. */
   finishMessage() {
     if (this.touched.size > 0) {

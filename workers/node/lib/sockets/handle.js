@@ -76,6 +76,8 @@ class SocketHandle {
   hasCachedData = false;
   /** Since the last save. */
   #hasChangedRooms = false;
+  /** Whether a join or a leave of this turn has left before the `data` that may belong to it. */
+  #isAheadOfData = false;
 
   /**
    * @param {import("./dispatcher").Dispatcher} dispatcher
@@ -462,6 +464,15 @@ class SocketHandle {
     if (this.hasCachedData) this.touch();
   }
 
+  /** Sends a join or a leave immediately. The rooms of a new socket take effect with its connect anyway. */
+  writeRoomChange() {
+    if (this.phase === Phase.ADMITTING || this.link.isImmediate) return;
+    this.dispatcher.writeRoomChange();
+    if (!this.claim) return;
+    this.#hasChangedRooms = this.#isAheadOfData = true;
+    this.touch();
+  }
+
   /**
    * Saves `data` after a message. Shared collections may lag until the next sweep.
    * @param {import("../data/shared-collections").Pass} pass
@@ -481,12 +492,15 @@ class SocketHandle {
     const { lagging, sharedCollections } = this.dispatcher;
     const cache = new CacheLookup(sharedCollections, this.number, pass);
     const json = this.#savedData.update(this.#data, cache);
-    this.#hasChangedRooms = false;
+    const isAheadOfData = this.#isAheadOfData;
+    this.#hasChangedRooms = this.#isAheadOfData = false;
     this.hasCachedData = cache.hasCached || this.#savedData.isOversized;
     if (cache.isLagging) lagging.add(this);
     if (!json) return;
     this.#write(`["data",${this.number},${json}]`, NO_ATTACHMENTS, this.#dataKind);
     if (this.#savedData.isOutdated) this.#write(`["data_unsaved",${this.number}]`, NO_ATTACHMENTS, this.#dataKind);
+    // A join without rooms makes the node replicate the data as it does a join.
+    if (isAheadOfData) this.send("join", []);
   }
 
   /** For the fetch of another worker. */

@@ -488,16 +488,18 @@ class Bridge:
                 socket.keep_own_copies(name)
             if not socket:
                 frame = self._selection(f"sockets_{kind}", sid, namespace, session, [name])
-                return self._write_change(frame, self.outbound.send, namespace, writes_early)
-            (self.registry.enter if kind == "join" else self.registry.leave)(socket, room)
-            if fate(effect, target=socket) == "drop":
-                return
-            if socket is current.get() and (event := current_event.get()):
-                event.has_changed_rooms = True
-            # The rooms of a new socket take effect together with its connect.
-            writes_early = writes_early and socket.phase not in (Phase.ADMITTING, *GONE)
-            frame = socket.ref.frame(kind, [name])
-            self._write_change(frame, socket.outbox.write, namespace, writes_early)
+                self._write_change(frame, self.outbound.send, namespace)
+            else:
+                (self.registry.enter if kind == "join" else self.registry.leave)(socket, room)
+                if fate(effect, target=socket) == "drop":
+                    return
+                if socket is current.get() and (event := current_event.get()):
+                    event.has_changed_rooms = True
+                # The rooms of a new socket take effect together with its connect.
+                writes_early = writes_early and socket.phase not in (Phase.ADMITTING, *GONE)
+                self._write_change(socket.ref.frame(kind, [name]), socket.outbox.write, namespace)
+        if writes_early:
+            self.runner.write_early()
 
     def _selection(self, kind: str, sid: object, namespace: str, session: Filter | None, last: object) -> Payload:
         """For a socket of another worker, or for those of a filter."""
@@ -520,13 +522,12 @@ class Bridge:
                 if socket.holds:
                     socket.send(("leave", names))
             frame = close_room_frame(namespace, names[0])
-            self._write_change(frame, self.outbound.send, namespace, writes_early=True)
+            self._write_change(frame, self.outbound.send, namespace)
+        self.runner.write_early()
 
-    def _write_change(self, frame: Payload, write: Write, namespace: str, writes_early: bool) -> None:
+    def _write_change(self, frame: Payload, write: Write, namespace: str) -> None:
         self._changed_namespace = namespace
         write(frame)
-        if writes_early:
-            self.runner.write_early()
 
     def _can_wait(self) -> bool:
         caller = current.get()

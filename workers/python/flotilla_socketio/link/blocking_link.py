@@ -41,6 +41,8 @@ READ_SECONDS = 0.1
 # An emit is overdue if its greenlet has kept the reader from running for so many seconds since an earlier emit.
 # python-socketio never switches in an emit, so a short loop over shared state must not either. A lease lasts 3 s.
 OVERDUE_SECONDS = 1
+# How long a join waits for the thread of the link to finish a write.
+WRITE_WAIT_SECONDS = 0.02
 # Any long time will do for a greenlet that sleeps for ever.
 PARKED_SECONDS = 3600
 
@@ -399,6 +401,16 @@ class BlockingLink:
         elif not self._is_writing and not self._has_ended:
             messages = () if self._writing.has_unsent else self._core.take_small_messages()
             self._writing.send_at_once([part for message in messages for part in message], with_pong)
+
+    def write_calls(self) -> None:
+        """For the thread of a handler. What it cannot write, the thread of the link writes."""
+        if self._has_ended or self._writing.has_unsent or not self._write_lock.acquire(timeout=WRITE_WAIT_SECONDS):
+            return
+        try:
+            if not self._is_writing:
+                self._writing.try_send([part for message in self._core.take_calls() for part in message])
+        finally:
+            self._write_lock.release()
 
     def _write(self, websocket: BlockingWebSocket, messages: Iterable[Message]) -> None:
         self._is_writing = True

@@ -175,6 +175,11 @@ class BlockingWebSocket:
         with self._writing():
             self._encode(messages)
 
+    def try_send(self, messages: Iterable[str | bytes]) -> None:
+        """For threads. Does not wait for a slow node: the next `send` writes the rest, or raises the error."""
+        with contextlib.suppress(OSError, WebSocketException), self._writing(should_wait=False):
+            self._encode(messages)
+
     def send_at_once(self, messages: Iterable[str | bytes], with_pong: bool) -> None:
         """For greenlets, of which no other runs meanwhile. The next `send` writes the rest, or raises the error."""
         connection = self.stream.socket

@@ -58,6 +58,9 @@ class Link(Protocol):
     def write_at_once(self) -> None:
         """Writes the effects so far, and `done` for the jobs that have started."""
 
+    def write_calls(self) -> None:
+        """With threads and the handover `reconnect`, writes the effects so far from the calling thread."""
+
 
 class Submitted(NamedTuple):
     lane: Hashable
@@ -194,11 +197,13 @@ class Threads:
                 last = lane
 
     def write_early(self) -> None:
-        """Takes no lock, because the caller holds that of the sockets."""
+        """The caller must not hold the lock of the sockets, which the link takes while it writes."""
         if self._has_greenlets:
             if self.link and threading.get_native_id() == self._native_id:
                 self.link.write_at_once()
             return
+        if link := self.link:
+            link.write_calls()
         lane, thread = own_lane.get() or (None, None)
         if lane and (progress := lane.progress) and lane.thread is thread:
             progress.has_changed_rooms = True

@@ -351,6 +351,12 @@ class LinkCore:
         """For a caller that cannot wait for the network. A pile stays in the outbox, where senders notice it."""
         return () if self._outbox.is_full and not self.is_lingering else self.take_messages()
 
+    def take_calls(self) -> Iterable[Message]:
+        """Like `take_small_messages`, for the thread of a handler. Without a `done`, no immediate effect may leave."""
+        if not self._receiver.reconnects or self._outbox.is_full:
+            return ()
+        return self._with_reports(self._outbox.take_messages(0))
+
     def _with_reports(self, messages: list[tuple[Message, int]]) -> Iterator[Message]:
         for message, size in messages:
             if report := self._backlog.take_message():

@@ -46,6 +46,8 @@ class LinkParts:
         self.confirmations = confirmations
         self.note_emit = note_emit
         self.is_placed = is_placed
+        # Writes the frames so far, before the calling handler starts other I/O.
+        self.write_early: Callable[[], None] = lambda: None
         self.drains = Drains(outbox)
         self.checks = RecoveryChecks(outbox)
 
@@ -144,7 +146,10 @@ class Socket:
         if self._outbox.is_closed and not self._ref.is_stale:
             failure = ClusterError("the link of this socket has ended", "Unreachable") if kind == "join" else None
             return Confirmation.immediate(failure)
-        return self._link.confirmations.send(self._ref.frame(kind, names), self._outbox.write)
+        confirmation = self._link.confirmations.send(self._ref.frame(kind, names), self._outbox.write)
+        if not self._outbox.is_immediate():
+            self._link.write_early()
+        return confirmation
 
     @property
     def session(self) -> Mapping[str, Any]:

@@ -384,6 +384,7 @@ impl Execution<'_> {
         let (adapter, kind) = (&namespace.adapter, to.kind());
         let persistence = Some(self.persistence);
         let slices = (route == Route::LogInSlices).then(|| CallKey::of_process(link.process));
+        let mut called_rooms = None;
         let (receipt, step) = match action {
             SocketAction::Emit { request, .. } if route == Route::Drop => {
                 DROPS_VOLATILE.add(1);
@@ -435,6 +436,9 @@ impl Execution<'_> {
             SocketAction::Rooms { rooms, joins, request } => {
                 let mut change = RoomChange::new(request, namespace, kind);
                 let adapter = &change.namespace.adapter;
+                if let ActionTarget::Socket(number) = kind {
+                    called_rooms = Some((number, rooms[..].into(), joins));
+                }
                 if !joins {
                     change.left = rooms[..].into();
                 } else if let Recipients::Selection(target) = &to {
@@ -483,6 +487,9 @@ impl Execution<'_> {
         };
         let (admission, mut change) = (receipt.admission(), Agreed::from(receipt));
         let changes_rooms = matches!(step, PendingStep::Rooms(_));
+        if let Some((number, rooms, joins)) = called_rooms {
+            change = channels.count_early(link, number, rooms, joins, change);
+        }
         if slices.is_some() {
             change = link.pending.begin_sliced_call(change);
         }

@@ -24,6 +24,8 @@ pub(crate) struct Incoming {
     pub(crate) frames: VecDeque<WorkerFrame>,
     /// Whether a sliced call from an earlier link of the worker still runs.
     pub(crate) follows_sliced_call: bool,
+    /// Whether the changes of the last message wait for those of the next one.
+    pub(crate) is_deferred: bool,
 }
 
 impl Incoming {

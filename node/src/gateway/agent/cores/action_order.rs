@@ -116,6 +116,7 @@ impl ActionOrder {
 
     /// Records a packet to these rooms, or without rooms to a whole namespace.
     pub(crate) fn note_packet(&mut self, rooms: &[ByteString], step: StepNumber) {
+        self.newest = step;
         if !self.is_recording {
             return;
         }
@@ -124,7 +125,6 @@ impl ActionOrder {
             self.to_rooms.retain(|_, step| *step > self.finished);
             self.to_rooms.reserve(self.to_rooms.len());
         }
-        self.newest = step;
         if rooms.is_empty() {
             self.to_all = step;
         }
@@ -161,6 +161,11 @@ impl ActionOrder {
             return self.has(self.last);
         }
         self.has(self.newest) || (!self.unsent_acks.is_empty() && self.awaits(Mark::Action))
+    }
+
+    /// Whether a replicated emit of the worker waits for its commit.
+    pub(crate) fn awaits_packet(&self) -> bool {
+        self.has(self.newest)
     }
 
     /// Whether a packet for the members of this room may be on its way. A socket's id is a room.

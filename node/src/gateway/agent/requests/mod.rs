@@ -148,8 +148,9 @@ impl Requests {
                 return link.outgoing.queue(None, answered(request, false));
             }
         };
-        let task = TaskRequest::Other(request);
+        let (task, cluster) = (TaskRequest::Other(request), link.cluster.clone());
         self.spawn(link, task, Duration::MAX, task.failure(), async move {
+            let lists = lists.updated(&cluster).await;
             // A room may have a million members, and this thread serves clients.
             let list = tokio::task::spawn_blocking(move || MemberLists::to_json(lists.after(None)));
             let list = list.await.ok()?;

@@ -1,4 +1,7 @@
 //! Delays a worker's server-side events until all nodes have applied its earlier joins and leaves.
+//!
+//! They also wait for the commit of its earlier emits. Otherwise, a leave that the event causes at
+//! another worker would already count for these emits.
 
 use std::sync::Arc;
 
@@ -30,10 +33,11 @@ impl ServerEvents {
         }
     }
 
-    /// Whether a server-side event or an answer with these arguments could overtake a change of
-    /// rooms, or an event that waits for one.
+    /// Whether a server-side event or an answer with these arguments could overtake an emit, a
+    /// change of rooms, or an event that waits for one.
     pub(crate) fn must_delay_event(&self, link: &Link, args: &str) -> bool {
         let is_behind = link.pending.order.awaits(Mark::RoomChange)
+            || link.pending.order.awaits_packet()
             || link.pending.order.awaits(Mark::ServerEvent)
             || self.changed_direct_rooms.is_some()
             || !self.waiting.is_empty();

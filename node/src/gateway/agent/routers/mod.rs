@@ -2,5 +2,6 @@
 
 pub(super) mod agent_claims;
 pub(super) mod channels;
+pub(super) mod early_rooms;
 pub(super) mod end_queries;
 pub(super) mod replies;

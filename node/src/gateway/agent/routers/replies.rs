@@ -15,6 +15,7 @@ use crate::gateway::protocol::{
     AgentCommand, Json, Notice, NoticeContent, SocketNumber, WorkerCommand, WorkerFrame,
     WorkerReply, slot_of,
 };
+use crate::protocol::engineio::ServerCause;
 use crate::protocol::socketio::Payload;
 use crate::server::Agreed;
 use crate::state::{Namespace, TextPatch};
@@ -220,8 +221,17 @@ impl Channels {
 
     /// Withholds the acks from here to the end of the worker's message.
     pub(crate) fn fail_message(&mut self, link: &mut Link) {
+        link.fail_connects();
         link.outage.set_message_failed(true);
         self.routers.set_failed(true);
+    }
+}
+
+impl Link {
+    /// Changes of the worker have failed or lack a quorum, and any unconfirmed `connection`
+    /// handler may have made them. Other routers learn of a failure from their next notice.
+    pub(crate) fn fail_connects(&self) {
+        self.gateway.route(|it, _| it.fail_connects(self.worker, ServerCause::SocketNotCommitted));
     }
 }
 

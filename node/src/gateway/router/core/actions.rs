@@ -70,6 +70,11 @@ pub(crate) enum SocketStep {
     CancelAdmission,
     /// Connects a held socket, and sends its packets.
     Admit,
+    /// Holds the CONNECT until the worker has run its `connection` handlers.
+    HoldConnect,
+    ReleaseConnect,
+    /// Closes the connection if its CONNECT is still held, so that the client tries again.
+    FailConnect(ServerCause),
     /// Ends a held socket. A refusal is final. With `None`, the client tries again.
     FailCheck(Option<Box<ConnectError>>),
     /// Disconnects a connected socket that its next worker has refused.

@@ -114,6 +114,7 @@ impl Router {
     pub(crate) fn handle_connected(&mut self, number: SocketNumber) {
         let Some(socket) = self.table.socket_mut(number) else { return };
         socket.progress.handle_connected();
+        self.act(number, SocketStep::HoldConnect);
         self.act(number, SocketStep::CancelAdmission);
         self.push_for(number, Item::Announce(number));
         self.handle_session(number);

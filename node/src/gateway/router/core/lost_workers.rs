@@ -67,6 +67,7 @@ impl Router {
     ) {
         if let Some(worker) = self.workers.get(id).filter(|worker| !worker.is_released) {
             MOVES_LOST.add(worker.queue.connections.len() as u64);
+            self.fail_connects(id, ServerCause::WorkerLost);
             self.close_served_connections(id, facts);
         }
         if may_have_crashed {
@@ -116,6 +117,7 @@ impl Router {
             }
         }
         worker.questions.clear();
+        self.fail_connects(id, ServerCause::WorkerLost);
         self.close_served_connections(id, facts);
         let connections = self.take_connections(id);
         let cause = HandoverCause::Lost { at: facts.now(), has_crashed: false };
@@ -187,6 +189,7 @@ impl Router {
     /// The agent has given this router up. Its worker still handles all frames but the newest
     /// `unreceived` ones, so the next worker must not get them too.
     pub(crate) fn handle_given_up(&mut self, id: WorkerId, unreceived: usize, facts: &dyn Facts) {
+        self.fail_connects(id, ServerCause::WorkerLost);
         let sent = self.workers.get(id).map_or(0, |worker| worker.queue.sent().len());
         self.handle_done(id, sent.saturating_sub(unreceived), facts);
     }

@@ -117,6 +117,8 @@ pub(crate) enum Item {
     /// With the size of the handshake and the `auth`.
     Connect(SocketNumber, Stage, usize),
     Connected(SocketNumber),
+    /// Asks for a `done` that follows the `connection` handlers of a recovered socket.
+    Admitted(SocketNumber),
     Event {
         socket: SocketNumber,
         payload: Payload,
@@ -188,6 +190,16 @@ impl Item {
             Self::Connect(socket, Stage::Connected | Stage::ServedBefore, _)
             | Self::Connected(socket)
             | Self::Disconnected(socket, _) => Some(socket),
+            _ => None,
+        }
+    }
+
+    /// The socket whose held CONNECT waits for the `done` of this item.
+    fn releases_connect_of(&self) -> Option<SocketNumber> {
+        match *self {
+            Self::Connect(socket, Stage::Connected | Stage::ServedBefore, _)
+            | Self::Connected(socket)
+            | Self::Admitted(socket) => Some(socket),
             _ => None,
         }
     }

@@ -174,7 +174,12 @@ impl Router {
             WorkerReply::Accept => self.handle_verdict(socket, Ok(()), facts),
             WorkerReply::Refuse(error) => self.handle_verdict(socket, Err(error), facts),
             WorkerReply::Admit => {
+                self.act(socket, SocketStep::HoldConnect);
                 self.act(socket, SocketStep::Admit);
+                // After asynchronous middleware, the `done` of `connect` has come already.
+                if !self.unconfirmed_connects(id).any(|it| it == socket) {
+                    self.push_to(id, Item::Admitted(socket));
+                }
                 self.announce_held(socket, facts);
             }
             WorkerReply::Data(text) => self.actions.push(Action::SetData(socket, Some(text))),
@@ -306,6 +311,20 @@ impl Router {
         self.has_failures = true;
     }
 
+    /// The sockets whose `connection` handlers the worker may have begun, and has not confirmed.
+    fn unconfirmed_connects(&self, id: WorkerId) -> impl Iterator<Item = SocketNumber> {
+        let sent = self.workers.get(id).into_iter().flat_map(|worker| worker.queue.sent());
+        sent.filter_map(|(_, item)| item.releases_connect_of())
+    }
+
+    /// The changes of the worker's unconfirmed `connection` handlers may be lost. Clients never
+    /// repeat a CONNECT, so this closes the connections of those that still wait for the answer.
+    pub(crate) fn fail_connects(&mut self, id: WorkerId, cause: ServerCause) {
+        for socket in self.unconfirmed_connects(id).collect::<Vec<_>>() {
+            self.act(socket, SocketStep::FailConnect(cause));
+        }
+    }
+
     /// The worker has handled the oldest `count` frames of this router.
     pub(super) fn handle_done(&mut self, id: WorkerId, count: usize, facts: &dyn Facts) {
         let Some(worker) = self.workers.get_mut(id) else { return };
@@ -328,6 +347,9 @@ impl Router {
 
     fn finish_oldest(&mut self, worker: WorkerId) -> Option<()> {
         let (connection, item) = self.workers.get_mut(worker)?.queue.pop_done()?;
+        if let Some(socket) = item.releases_connect_of() {
+            self.act(socket, SocketStep::ReleaseConnect);
+        }
         match item {
             Item::Event { socket, payload, ack, .. } if self.config.redeliver && ack != 0 => {
                 let acks = &mut self.table.socket_mut(socket)?.acks;

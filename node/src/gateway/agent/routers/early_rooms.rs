@@ -1,0 +1,71 @@
+//! Tells the client's node of a worker's join or leave before its commit, so that an emit which the
+//! handler causes elsewhere sees it. `adapter/local/early_changes.rs` has the rule.
+//!
+//! Another node gets two notices. The first goes directly, and begins the change. The second
+//! follows the change in its log entry, and ends it there, also if the change had no effect.
+
+use std::collections::VecDeque;
+
+use super::channels::{Channels, notify};
+use crate::adapter::EarlyChange;
+use crate::gateway::agent::link::Link;
+use crate::gateway::protocol::{
+    Notice, NoticeContent, SocketAction, SocketNumber, WorkerCommand, WorkerFrame,
+};
+use crate::server::Agreed;
+use crate::state::{FeatureLevel, RoomAction, Rooms};
+
+impl Channels {
+    /// Call this after the change is proposed, in its log entry, and before its step is added.
+    pub(crate) fn count_early(
+        &mut self,
+        link: &Link,
+        number: SocketNumber,
+        rooms: Rooms,
+        joins: bool,
+        proposed: Agreed,
+    ) -> Agreed {
+        let Some(socket) = link.sockets.get(number) else { return proposed };
+        let (adapter, raft) = (&socket.namespace.adapter, link.cluster.raft());
+        if !proposed.is_pending() || socket.namespace.is_direct() {
+            return proposed;
+        }
+        let change = EarlyChange {
+            action: if joins { RoomAction::Join } else { RoomAction::Leave },
+            after_index: raft.received_index(),
+            exempt_sender: link.pending.order.awaits_packet().then(|| raft.node_id()),
+        };
+        if number.slot() == self.routers.own_slot() {
+            let early = adapter.count_early(socket.id, rooms, change);
+            return proposed.inspect(move |_| drop(early));
+        }
+        if let Some(channel) = self.routers.get(number.slot())
+            && raft.feature_level() >= FeatureLevel::TWELFTH
+        {
+            let (socket, number) = (number.without_slot(), link.pending.order.last() + 1);
+            let end = Notice::new(channel.id(), 0, NoticeContent::EarlyRoomsEnd(number)).encode();
+            let (namespace, persistence) = (adapter.name().clone(), Some(link.as_agent()));
+            if link.cluster.propose_notice(channel.node(), namespace, end, persistence).is_pending()
+            {
+                let begin = NoticeContent::EarlyRooms { number, socket, rooms, change };
+                notify(channel, &link.gateway, begin);
+            }
+        }
+        proposed
+    }
+}
+
+/// Whether the changes of a message may wait a moment for those of the next one. A worker writes
+/// each join immediately, and the later effects of its handler should share its log entry.
+pub(crate) fn may_wait_for_next_message(link: &Link, frames: &VecDeque<WorkerFrame>) -> bool {
+    let counts_early = |frame: &WorkerFrame| match &frame.command {
+        Some(WorkerCommand::Socket(number, SocketAction::Rooms { rooms, request: 0, .. })) => {
+            !rooms.is_empty()
+                && link.sockets.get(*number).is_some_and(|it| !it.namespace.is_direct())
+        }
+        _ => false,
+    };
+    // Other changes wait only if a `done` is certain to follow.
+    frames.back().is_some_and(counts_early)
+        && (link.outgoing.unhandled() > 0 || frames.iter().all(counts_early))
+}
