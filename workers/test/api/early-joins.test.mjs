@@ -52,7 +52,7 @@ async function startSite(t, kind, cluster, redis) {
   /** Passes a job to a process other than the one that has started it. */
   site.emitInOtherProcess = (job, from) => queues.find((it) => it !== from).write(`${JSON.stringify(job)}\n`);
   let calls = 0;
-  site.emitByHttp = async ({ room, id }) => {
+  site.emitByHttp = async ({ room, id, untilFile }) => {
     const { addresses } = cluster.nodes[calls++ % cluster.nodes.length];
     const post = async (to, event) => {
       const body = JSON.stringify({ to: { rooms: [to] }, event, args: [room] });
@@ -61,6 +61,7 @@ async function startSite(t, kind, cluster, redis) {
     };
     await post(room, "news");
     await post(id, "end");
+    if (untilFile) writeFileSync(untilFile, "");
   };
   const JOBS = await listen(t, (queue) => {
     queues.push(queue.on("error", () => {}));
@@ -110,7 +111,6 @@ async function expectForEachJob(t, site, job, expected) {
       if (job.change === "leave") await ask(client, "join", room);
       const untilFile = job.blocks ? join(site.cluster.directory, room) : undefined;
       const events = await eventsOf(client, room, () => client.emit("job", { ...job, room, untilFile }));
-      if (untilFile) writeFileSync(untilFile, "");
       if (events !== expected) wrong.push(`server ${place}: ${events}`);
     }
     client.close();

@@ -2,7 +2,7 @@
 // It writes each job as a line to the port in JOBS, and runs the jobs that it reads there. With REDIS, it has an adapter.
 "use strict";
 
-const { existsSync } = require("node:fs");
+const { existsSync, writeFileSync } = require("node:fs");
 const { createServer } = require("node:http");
 const { connect } = require("node:net");
 const { createInterface } = require("node:readline");
@@ -18,9 +18,10 @@ if (REDIS) {
 
 const jobs = connect({ host: "127.0.0.1", port: Number(JOBS), noDelay: true });
 createInterface({ input: jobs }).on("line", (line) => {
-  const { room, id } = JSON.parse(line);
+  const { room, id, untilFile } = JSON.parse(line);
   io.to(room).emit("news", room);
   io.to(id).emit("end", room);
+  if (untilFile) writeFileSync(untilFile, "");
 });
 
 const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);

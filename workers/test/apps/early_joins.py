@@ -11,6 +11,7 @@ import asyncio
 import json
 import socket
 import time
+from pathlib import Path
 from typing import Any
 
 if os.environ.get("FLOTILLA_URL"):
@@ -29,6 +30,11 @@ def start_job(sid: str, job: dict[str, Any]) -> None:
     jobs.sendall(json.dumps({**job, "id": sid}).encode() + b"\n")
     while job.get("untilFile") and not os.path.exists(job["untilFile"]):
         time.sleep(0.001)
+
+
+def finish_job(job: dict[str, Any]) -> None:
+    if job.get("untilFile"):
+        Path(job["untilFile"]).touch()
 
 
 async def run_asyncio() -> None:
@@ -61,6 +67,7 @@ async def run_asyncio() -> None:
         due = json.loads(line)
         await sio.emit("news", due["room"], to=due["room"])
         await sio.emit("end", due["room"], to=due["id"])
+        finish_job(due)
 
 
 def run_blocking() -> None:
@@ -83,6 +90,7 @@ def run_blocking() -> None:
             due = json.loads(line)
             sio.emit("news", due["room"], to=due["room"])
             sio.emit("end", due["room"], to=due["id"])
+            finish_job(due)
 
     sio.on("join", sio.enter_room)
     sio.start_background_task(run_jobs)

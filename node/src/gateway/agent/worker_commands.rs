@@ -11,7 +11,7 @@ use super::cores::link_phase::LinkStep;
 use super::link::worker_stream::StreamEnd;
 use super::routers::agent_claims::{disconnect_at_router, settle_claims};
 use super::routers::channels::send_now;
-use super::routers::early_rooms::may_wait_for_next_message;
+use super::routers::early_rooms::wait_for_next_message;
 use super::warnings::{Refused, code};
 #[cfg(feature = "planted-bugs")]
 use crate::gateway::planted::GatewayBug;
@@ -28,16 +28,20 @@ impl WorkerAgent {
     /// Carries out the incoming frames, up to one that must wait for pending changes.
     pub(super) fn run_incoming(&mut self) {
         if !self.has_ready_frame() {
+            if !self.incoming.frames.is_empty() {
+                self.end_deferral();
+            }
             return;
         }
         if self.link.has_node_ended() {
             return self.incoming.frames.clear();
         }
         // The changes and the `done` of a message share one log entry: see `router_channel.rs`.
-        let defers = may_wait_for_next_message(&self.link, &self.incoming.frames);
+        let deferral = wait_for_next_message(&self.link, &self.incoming.frames);
         self.link.queue().together(|| {
-            if defers {
-                self.link.cluster.raft().proposals().defer_group();
+            if let Some(limit) = deferral {
+                self.incoming.is_deferred = true;
+                self.link.cluster.raft().proposals().defer_group(limit);
             }
             while self.has_ready_frame()
                 && let Some(mut frame) = self.incoming.frames.pop_front()
@@ -49,11 +53,18 @@ impl WorkerAgent {
             self.data.finish_entry(&self.link, &self.incoming.frames);
             self.flush_message();
         });
-        if std::mem::replace(&mut self.incoming.is_deferred, defers) && !defers {
-            self.link.cluster.raft().proposals().flush();
+        if deferral.is_none() || !self.incoming.frames.is_empty() {
+            self.end_deferral();
         }
         settle_claims(&mut self.link, &mut self.channels);
         self.listing.retry_unlisting(&mut self.link);
+    }
+
+    /// Proposes the changes that have waited for this message. Its frames may wait for them.
+    fn end_deferral(&mut self) {
+        if std::mem::take(&mut self.incoming.is_deferred) {
+            self.link.cluster.raft().proposals().flush();
+        }
     }
 
     fn has_ready_frame(&self) -> bool {

@@ -21,6 +21,7 @@ pub(super) mod single_node;
 mod task;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::base::agreed_level::AgreedLevel;
 use super::base::receipt::{Receipt, Waiter};
@@ -138,8 +139,8 @@ impl ProposalQueue {
     }
 
     /// Makes the changes of the open group deferrable, so that later ones can share their entry.
-    pub(crate) fn defer_group(&self) {
-        self.queue.defer_group();
+    pub(crate) fn defer_group(&self, limit: Duration) {
+        self.queue.defer_group(limit);
     }
 
     /// Proposes the deferrable changes now.

@@ -163,8 +163,8 @@ impl ChangeQueue {
         Ok(())
     }
 
-    pub(super) fn defer_group(&self) {
-        self.contents.locked().is_group_deferred = true;
+    pub(super) fn defer_group(&self, limit: Duration) {
+        self.contents.locked().group_deferral = Some(limit);
     }
 
     /// Proposes the deferrable changes now.

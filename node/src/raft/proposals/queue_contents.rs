@@ -113,8 +113,8 @@ pub(super) struct QueueContents {
     is_group_open: bool,
     /// Whether the `ProposeTask` waits for the end of the group.
     is_group_awaited: bool,
-    /// Whether the changes of the open group are deferrable.
-    pub(super) is_group_deferred: bool,
+    /// If set, the changes of the open group are deferrable for this long.
+    pub(super) group_deferral: Option<Duration>,
 }
 
 impl QueueContents {
@@ -128,7 +128,7 @@ impl QueueContents {
             group: 0,
             is_group_open: false,
             is_group_awaited: false,
-            is_group_deferred: false,
+            group_deferral: None,
         }
     }
 
@@ -191,12 +191,12 @@ impl QueueContents {
 
     /// Adds an admitted change. Returns whether the `ProposeTask` must be woken.
     pub(super) fn add(&mut self, change: QueuedChange, urgency: Urgency, now: Instant) -> bool {
-        let urgency = if self.is_group_deferred { Urgency::Deferrable } else { urgency };
+        let urgency = if self.group_deferral.is_some() { Urgency::Deferrable } else { urgency };
         let was_empty = self.changes.is_empty();
         self.bytes += change.bytes;
         self.changes.push_back(QueuedChange { group: self.group, ..change });
         if urgency == Urgency::Deferrable && was_empty {
-            self.deferred_until = Some(now + MAX_DEFERRAL);
+            self.deferred_until = Some(now + self.group_deferral.unwrap_or(MAX_DEFERRAL));
         }
         let ends_deferral = urgency == Urgency::Now && self.end_deferral();
         was_empty || ends_deferral || self.changes.len() == self.awaited_count
@@ -217,7 +217,7 @@ impl QueueContents {
     /// Returns whether the `ProposeTask` must be woken.
     pub(super) fn close_group(&mut self) -> bool {
         self.is_group_open = false;
-        self.is_group_deferred = false;
+        self.group_deferral = None;
         std::mem::take(&mut self.is_group_awaited)
     }
 

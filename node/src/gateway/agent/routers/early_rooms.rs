@@ -5,6 +5,7 @@
 //! follows the change in its log entry, and ends it there, also if the change had no effect.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use super::channels::{Channels, notify};
 use crate::adapter::EarlyChange;
@@ -14,6 +15,12 @@ use crate::gateway::protocol::{
 };
 use crate::server::Agreed;
 use crate::state::{FeatureLevel, RoomAction, Rooms};
+
+/// A worker that owes a `done` sends it within this time, unless its handler blocks.
+const WAIT_FOR_DONE: Duration = Duration::from_millis(50);
+
+/// Without that, no message may follow at all. So only joins and leaves wait, and only briefly.
+const WAIT_FOR_EFFECTS: Duration = Duration::from_millis(5);
 
 impl Channels {
     /// Call this after the change is proposed, in its log entry, and before its step is added.
@@ -55,9 +62,12 @@ impl Channels {
     }
 }
 
-/// Whether the changes of a message may wait a moment for those of the next one. A worker writes
+/// How long the changes of a message may wait for those of the next one. A worker writes
 /// each join immediately, and the later effects of its handler should share its log entry.
-pub(crate) fn may_wait_for_next_message(link: &Link, frames: &VecDeque<WorkerFrame>) -> bool {
+pub(crate) fn wait_for_next_message(
+    link: &Link,
+    frames: &VecDeque<WorkerFrame>,
+) -> Option<Duration> {
     let counts_early = |frame: &WorkerFrame| match &frame.command {
         Some(WorkerCommand::Socket(number, SocketAction::Rooms { rooms, request: 0, .. })) => {
             !rooms.is_empty()
@@ -65,7 +75,11 @@ pub(crate) fn may_wait_for_next_message(link: &Link, frames: &VecDeque<WorkerFra
         }
         _ => false,
     };
-    // Other changes wait only if a `done` is certain to follow.
-    frames.back().is_some_and(counts_early)
-        && (link.outgoing.unhandled() > 0 || frames.iter().all(counts_early))
+    if !frames.back().is_some_and(counts_early) {
+        return None;
+    }
+    if link.outgoing.unhandled() > 0 {
+        return Some(WAIT_FOR_DONE);
+    }
+    frames.iter().all(counts_early).then_some(WAIT_FOR_EFFECTS)
 }
