@@ -70,7 +70,7 @@ test("the calls for a socket in the middleware get no number, except for removal
 
 for (const [handover, expected] of [
   ["seamless", ["1 leave"]],
-  ["reconnect", ["1 at once", "2 leave", "3 after a promise", "4 data", "5 hello", "6 bye", "7 hello"]],
+  ["reconnect", ["1 at once", "2 leave", "3 after a promise", "4 data", "5 join", "6 hello", "7 bye", "8 hello"]],
 ]) {
   test(`${handover}: the immediate effects with a number are ${expected.join(", ")}`, async (t) => {
     const { io, link, socket } = await start(t, { handover }, RECOVERY);

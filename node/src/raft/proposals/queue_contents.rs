@@ -203,7 +203,9 @@ impl QueueContents {
     }
 
     pub(super) fn open_group(&mut self) {
-        (self.group, self.is_group_open) = (self.group + 1, true);
+        // Deferred changes wait for company. So they join this group, and do not leave ahead of it.
+        self.group += u64::from(self.deferred_until.is_none());
+        self.is_group_open = true;
     }
 
     /// Returns whether the first change belongs to an open group, whose end must then wake the
