@@ -70,7 +70,7 @@ class Player:
             case "done", _:
                 self.done = 1
             case "fenced", _:
-                outbound.fence()
+                outbound.fence(step.get("passes done", False))
             case "lose link", _:
                 self.link.close()
                 outbound.fail_link()

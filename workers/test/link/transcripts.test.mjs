@@ -55,7 +55,7 @@ class Player {
       },
       return: () => (this.runs.get(value).isRunning = false),
       done: () => this.write('["done",1]', [], outbound.numberDone()),
-      fenced: () => outbound.fence(),
+      fenced: () => outbound.fence(step["passes done"]),
       "lose link": () => {
         this.link.isOpen = false;
         outbound.failLink();

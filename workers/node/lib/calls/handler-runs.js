@@ -62,4 +62,6 @@ class HandlerRuns {
   }
 }
 
-module.exports = { HandlerRuns, Run, runContext };
+exports.HandlerRuns = HandlerRuns;
+exports.Run = Run;
+exports.runContext = runContext;

@@ -56,6 +56,8 @@ class Outbound {
   #hasLinkFailed = false;
   /** Whether calls were dropped, and the node does not know that yet. */
   #hasGap = false;
+  /** Whether a `done` counts without the calls before it, so that no worker would repeat an immediate effect. */
+  #passesDone = false;
   #runs = new HandlerRuns();
   #process = randomUUID();
   #linkCount = 0;
@@ -105,7 +107,7 @@ class Outbound {
     const decision = isOwn ? "send" : this.decide(kind === Kind.SERVER_EVENT ? "server event" : "emit");
     if (decision !== "send") return decision === "hold" && this.hold(frame, attachments, kind, socket, undefined, run);
     // The next worker would repeat an immediate effect, but it has no object for a socket that has ended here.
-    const isImmediate = kind === Kind.EFFECT && this.#link?.isImmediate && !socket?.isStale;
+    const isImmediate = kind === Kind.EFFECT && this.#link?.isImmediate && !socket?.isStale && !this.#passesDone;
     return this.#write(frame, attachments, isImmediate ? Kind.TRANSIENT : kind, socket, run);
   }
 
@@ -239,7 +241,7 @@ class Outbound {
 
   /** @param {number} sequence */
   #forget(sequence) {
-    this.isFenced = false;
+    this.isFenced = this.#passesDone = false;
     this.#runs.acknowledge(sequence);
     const calls = this.#unacknowledged;
     const count = Math.max(calls.frames.length - (this.#lastSequence - sequence), 0);
@@ -248,7 +250,8 @@ class Outbound {
   }
 
   /** Called at the frame `fenced`: the node has no lease, so it commits nothing. */
-  fence() {
+  fence(passesDone = false) {
+    this.#passesDone = passesDone;
     this.isFenced = true;
     // Without a quorum, a `done` can count although its sequence number is not committed.
     this.#runs.resolve(() => false);

@@ -19,7 +19,7 @@
  *   | ["sockets", ask: number, rows: Json[], complete: boolean] | ["sockets_part", ask: number, rows: Json[]]
  *   | ["server_event", ns: string, args: any[], q: number] | ["warning", message: string, code: string, ask: number, s: number]
  *   | ["move", ticket: string, target?: "preferred"] | ["resumed", connections: number[]]
- *   | ["fenced"] | ["moved"] | ["stopping"] | ["drained"] | ["released"] | ["ignored"]} NodeFrame
+ *   | ["fenced", passesDone?: boolean] | ["moved"] | ["stopping"] | ["drained"] | ["released"] | ["ignored"]} NodeFrame
  *
  * @typedef {["accept" | "admit"] | ["refuse", error: object] | ["join" | "leave", rooms: string[]] | ["disconnect", close: boolean]
  *   | ["set_session", set: object, remove: string[]] | ["watch_outbox", mark: number]} SocketCall without the socket's number

@@ -412,8 +412,8 @@ class Dispatcher {
       this.worker.standby.leased();
     },
     settled: ([, number]) => this.worker.outbound.acknowledge(number),
-    fenced: () => {
-      this.worker.outbound.fence();
+    fenced: ([, passesDone]) => {
+      this.worker.outbound.fence(passesDone);
       this.link.noteFenced();
       this.#checkDeath();
     },

@@ -85,6 +85,8 @@ class Outbound:
         self._unacknowledged = deque[tuple[Payload, int]]()
         # Whether calls were dropped, and the node does not know that yet.
         self._has_gap = False
+        # Whether a `done` counts without the calls before it, so that no worker would repeat an immediate effect.
+        self._passes_done = False
         self._runs = HandlerRuns()
 
     @property
@@ -119,7 +121,8 @@ class Outbound:
                 return decision == "hold" and self.hold(frame, run)
             # The next worker would repeat an immediate effect, whose `done` cannot leave while the lock is held.
             is_immediate = frame.kind == EFFECT and not is_stale and (is_immediate or link.is_immediate())
-            is_first = self._write(link, frame, TRANSIENT if is_immediate else frame.kind, run)
+            kind = TRANSIENT if is_immediate and not self._passes_done else frame.kind
+            is_first = self._write(link, frame, kind, run)
         if is_first:
             link.wake()
         return True
@@ -232,15 +235,15 @@ class Outbound:
             self._release()
 
     def _forget(self, sequence: int) -> None:
-        self.is_fenced = False
+        self.is_fenced = self._passes_done = False
         self._runs.acknowledge(sequence)
         while len(self._unacknowledged) > max(self._last_sequence - sequence, 0):
             self._unacknowledged_bytes -= self._unacknowledged.popleft()[1]
 
-    def fence(self) -> None:
+    def fence(self, passes_done: bool = False) -> None:
         """Called at the frame `fenced`: the node has no lease, so it commits nothing."""
         with self.lock:
-            self.is_fenced = True
+            self.is_fenced, self._passes_done = True, passes_done
             # Without a quorum, a `done` can count although its sequence number is not committed.
             self._runs.resolve(lambda _run: False)
 

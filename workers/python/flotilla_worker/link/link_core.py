@@ -224,7 +224,7 @@ class LinkCore:
             if frame[0] == "settled":
                 self._outbound.acknowledge(frame[1])
             elif frame[0] == "fenced":
-                self._outbound.fence()
+                self._outbound.fence(True in frame[1:2])
             elif frame[0] == "move" and self._move is Move.NONE and not self.is_leaving:
                 self._move = Move.DIALLING
                 ticket = frame[1]
