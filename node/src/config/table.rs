@@ -301,6 +301,8 @@ settings! {
     "gateway.worker_timeout" => base.gateway.worker_timeout, bounds = "at most a day";
     /// How long a new client [waits for a worker](worker-failures.md#no-worker)
     "gateway.no_worker_timeout" => base.gateway.no_worker_timeout, bounds = "at most a day";
+    /// With the placement `single`, how long the next worker waits for [the shutdown code of the active one](worker-placement.md#saving-at-shutdown)
+    "gateway.save_timeout" => base.gateway.save_timeout, bounds = "at most a day";
     /// Workers with a link to this node
     "gateway.max_workers" => base.gateway.max_workers, bounds = "at least 1";
     /// Frames that a worker has not handled yet: [limits](limits.md)

@@ -70,6 +70,7 @@ const DURATIONS: &[&str] = &[
     "session.cookie.max_age",
     "session.max_age",
     "gateway.no_worker_timeout",
+    "gateway.save_timeout",
     "gateway.worker_timeout",
     "socketio.connect_timeout",
 ];

@@ -29,6 +29,10 @@ pub struct GatewayConfig {
     /// How long a new client waits while no worker is connected. Then it is turned away.
     #[serde(with = "humantime_serde")]
     pub no_worker_timeout: Duration,
+    /// With the placement `single`: how long the next worker waits for the exit of one that has
+    /// released its clients.
+    #[serde(with = "humantime_serde")]
+    pub save_timeout: Duration,
     /// How many workers may be connected to this node.
     pub max_workers: usize,
     /// The node stops reading from a worker's clients at this number of unhandled frames.
@@ -66,6 +70,7 @@ impl Default for GatewayConfig {
             redeliver: false,
             worker_timeout: Duration::from_secs(20),
             no_worker_timeout: Duration::from_secs(5),
+            save_timeout: Duration::from_secs(15),
             max_workers: 256,
             max_pending_frames: 4096,
             max_pending_bytes: 4 << 20,
@@ -84,9 +89,11 @@ impl GatewayConfig {
     /// Checks the settings. The error names the invalid key and the reason.
     pub fn check(&self) -> Result<(), InvalidSetting> {
         self.check_keys()?;
-        for (key, wait) in
-            [("worker_timeout", self.worker_timeout), ("no_worker_timeout", self.no_worker_timeout)]
-        {
+        for (key, wait) in [
+            ("worker_timeout", self.worker_timeout),
+            ("no_worker_timeout", self.no_worker_timeout),
+            ("save_timeout", self.save_timeout),
+        ] {
             require(!wait.is_zero(), key, "must be more than zero")?;
             require(wait <= LONGEST_WAIT, key, "must not exceed a day")?;
         }

@@ -12,6 +12,7 @@
 //!   disconnects) for clients of all nodes, so that they have one order. It passes the worker's
 //!   *replies* (acks, *verdicts* that accept or refuse a client, `data`, `done`) to the router of
 //!   the client.
+//! - `single`: the rules for the active worker and the standbys of the placement `single`.
 //!
 //! An agent calls the router of its own node directly. It has a *channel* to each other router. A
 //! message on a channel is a *notice*.
@@ -36,7 +37,8 @@
 //! | `disconnect` before `connection` | `hooks.rs` starts the wait, `core/end_order.rs` decides, `awaited_ends.rs` asks | `routers/end_queries.rs`, `routers/agent_claims.rs` |
 //! | the order of a worker's emits | | `calls/order.rs` decides, `calls/execute.rs` acts |
 //! | calls that outlive their link | | `calls/session.rs` |
-//! | a standby with old data | | `listing/takeover.rs` |
+//! | a takeover with the placement `single` | | `listing/`, and `../single/` |
+//! | a worker of another program | | `listing/`, and `state/programs.rs` |
 //! | calls and acks without a quorum | | `cores/outage.rs`, `cores/waiting_calls.rs` |
 //! | the copy of `socket.data` that outlives a node | | `calls/data_with_rooms.rs` |
 //! | why an event was dropped | `dropped_events.rs` | |
@@ -59,6 +61,7 @@ mod room_limits;
 mod router;
 #[cfg(feature = "planted-bugs")]
 pub(crate) mod simulated;
+mod single;
 mod trial_options;
 mod worker_report;
 

@@ -7,8 +7,8 @@
 //! Read the modules in this order. Each uses only earlier ones, also through methods of [`State`]:
 //!
 //! 1. `change`: the changes that nodes propose, their outcomes, and the feature levels
-//! 2. `nodes`, `sockets`, `sessions`, `once_keys`, `revocations`, `buckets`, `tenure`, `workers`,
-//!    `callers`, `sliced_calls`: the tables
+//! 2. `nodes`, `sockets`, `sessions`, `once_keys`, `revocations`, `buckets`, `tenure`, `programs`,
+//!    `workers`, `callers`, `sliced_calls`: the tables
 //! 3. `recovery`: detached sockets, and the packets that they miss. `presence`: the users in rooms
 //! 4. `lookup`: read access, and the sockets that a target matches
 //! 5. `apply`: applies a proposal to the tables, and returns its effects
@@ -22,6 +22,7 @@ mod lookup;
 mod nodes;
 mod once_keys;
 mod presence;
+mod programs;
 mod recovery;
 mod revocations;
 mod sessions;
@@ -68,7 +69,7 @@ pub(crate) use change::target::{FIELD_HEADER_BYTES, GUESTS_PREFIX, large_integer
 pub use change::target::{FilterError, SessionFilter, Target};
 pub(crate) use change::text_patch::{PatchPiece, TextPatch};
 pub(crate) use change::ticket::{Keepers, TargetHash, Ticket, node_hash, room_hash};
-pub(crate) use change::worker_step::{LoadedData, WorkerStep};
+pub(crate) use change::worker_step::{LoadedData, Profile, WorkerStep};
 pub use change::{Change, NodeId, NodeUp, Owner, Packet, Proposal, RecoveryTerms, Rooms, SocketUp};
 pub(crate) use change::{ClaimKey, Incarnation, NO_CLAIM, SocketClaim};
 pub use lookup::SocketView;
@@ -79,6 +80,7 @@ pub use nodes::{Node, NodeStatus};
 pub(crate) use presence::queue::{EventQueue, MAX_BATCH_EVENTS, MemberChange, QueuedEvent};
 pub(crate) use presence::roster::{Member, Roster, iso_time};
 pub(crate) use presence::tracker::{PresenceRules, Tracker, TrackerTime};
+pub(crate) use programs::{Program, Standing};
 pub(crate) use recovery::ShortWindow;
 #[cfg(test)]
 pub(crate) use recovery::WindowStats;
@@ -99,6 +101,7 @@ pub(crate) use sessions::{SESSION_TTL_MS, SOCKETLESS_SESSION_TTL_MS};
 pub use snapshot::DecodeError;
 pub use sockets::MAX_ROOMS;
 pub(crate) use sockets::{MAX_ROOM_NAMES_BYTES, max_rooms};
+pub(crate) use tenure::Tenure;
 pub(crate) use workers::{KeyPlace, bucket_of};
 
 use std::sync::Arc;

@@ -17,7 +17,7 @@ pub(crate) struct Tenure {
     pub(crate) number: u64,
     pub(crate) agent: u64,
     /// 0 if the worker has no [`LoadedData`].
-    pub(super) process: u64,
+    pub(crate) process: u64,
     pub(crate) has_ended: bool,
 }
 
@@ -36,6 +36,14 @@ impl Tenure {
             *self = Self { number: self.number + 1, agent, process, has_ended: false };
         } else {
             self.end();
+        }
+    }
+
+    /// Lets a process serve next, because the earlier tenures belonged to another program.
+    pub(super) fn hand_to(&mut self, data: Option<LoadedData>) {
+        self.end();
+        if let Some(data) = data.filter(|_| self.has_ended) {
+            self.process = data.process;
         }
     }
 

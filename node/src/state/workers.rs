@@ -17,6 +17,7 @@ use super::change::feature_level::FeatureLevel;
 use super::change::outcome::Outcome;
 use super::change::worker_step::{LoadedData, WorkerStep};
 use super::nodes::NodeTable;
+use super::programs::{Program, Standing};
 use super::tenure::{SINGLE_BUCKET, Tenure};
 
 /// How long the buckets of a worker wait for it after its node has ended.
@@ -28,9 +29,10 @@ pub(super) struct WorkerRow {
     pub(super) agent: u64,
     pub(super) owner: Owner,
     pub(super) name: u64,
-    pub(super) application: Box<str>,
-    pub(super) program: Box<str>,
+    pub(super) program: Program,
+    pub(super) standing: Standing,
     pub(super) data: Option<LoadedData>,
+    /// Also true if its standing gives it no clients.
     pub(super) is_draining: bool,
     /// When it became the link that serves its name.
     pub(super) epoch: u64,
@@ -68,6 +70,9 @@ pub(super) struct WorkerTable {
     /// A bucket whose holder is not in `holders` is free.
     pub(super) buckets: BucketTable,
     pub(super) tenure: Tenure,
+    /// The last program with handlers, from feature level 12 on. It stays while that program's
+    /// workers are down, so that a server without handlers does not get their clients meanwhile.
+    pub(super) served: Option<Program>,
     /// The epoch of the last change of this table.
     pub(super) epoch: u64,
 }
@@ -99,31 +104,50 @@ impl WorkerTable {
         self.remove_ended(nodes, now);
         let at = self.rows.iter().position(|row| row.owner == owner && row.agent == agent);
         // From feature level 6 on, a link can move to another node. Its keys keep their epochs.
-        if let WorkerStep::Up { name, ref data, .. } = step
+        // A worker that has added its first handler repeats the step, too.
+        if let WorkerStep::Up { name, ref data, ref profile, .. } = step
             && let Some(row) =
                 self.rows.iter_mut().find(|row| row.agent == agent && row.name == name)
         {
             row.owner = owner;
             row.data = row.data.or_else(|| data.as_deref().copied());
+            let has_handlers = profile.as_ref().is_none_or(|profile| profile.has_handlers);
+            if has_handlers && row.standing == Standing::LacksHandlers {
+                row.standing = Standing::HasHandlers;
+                let (program, data) = (row.program.clone(), row.data);
+                self.serve_program(program, data);
+            }
             return Outcome::Applied;
         }
         match (step, at) {
-            (WorkerStep::Up { name, application, program, data }, None) => {
-                if let Some(refusal) = self.refusal(&application, &program) {
-                    return refusal;
+            (WorkerStep::Up { name, application, program, data, profile }, None) => {
+                let channel = profile.as_ref().map_or("", |profile| &*profile.channel);
+                let program = Program::new(&application, &program, channel);
+                let has_handlers = profile.is_none_or(|profile| profile.has_handlers);
+                let standing = match self.standing_for(&program, has_handlers) {
+                    Ok(standing) => standing,
+                    Err(refusal) => return refusal,
+                };
+                let data = data.as_deref().copied();
+                if has_handlers && now.level >= FeatureLevel::TWELFTH {
+                    self.serve_program(program.clone(), data);
                 }
+                // A worker without clients must not stand in for a serving one of the same name.
+                let name = if standing.takes_clients() { name } else { agent };
                 self.rows.push_back(WorkerRow {
                     agent,
                     owner,
                     name,
-                    application: (*application).into(),
-                    program: (*program).into(),
-                    data: data.as_deref().copied(),
-                    is_draining: false,
+                    program,
+                    standing,
+                    data,
+                    is_draining: !standing.takes_clients(),
                     epoch: now.epoch,
                 });
-                let holder = self.new_holder(now.level);
-                self.holders.entry(name).or_insert(holder).missed_ms = None;
+                if standing.takes_clients() {
+                    let holder = self.new_holder(now.level);
+                    self.holders.entry(name).or_insert(holder).missed_ms = None;
+                }
             }
             (WorkerStep::Draining, Some(at)) => self.rows[at].is_draining = true,
             (WorkerStep::Gone { may_return }, Some(at)) => {
@@ -138,14 +162,48 @@ impl WorkerTable {
         Outcome::Applied
     }
 
-    /// Any worker can get any client, so all must belong to one application and one program.
-    pub(super) fn refusal(&self, application: &str, program: &str) -> Option<Outcome> {
-        if let Some(other) = self.rows.iter().find(|row| *row.application != *application) {
-            return Some(Outcome::OtherApplication((*other.application).into()));
+    /// The standing that a new worker would get, or why it is refused.
+    pub(super) fn standing_for(
+        &self,
+        program: &Program,
+        has_handlers: bool,
+    ) -> Result<Standing, Outcome> {
+        let serving = || self.rows.iter().filter(|row| row.standing.takes_clients());
+        let is_foreign = self.served.as_ref().is_some_and(|it| it.refusal_of(program).is_some());
+        if has_handlers {
+            // A worker of the served program may not have added its handlers yet.
+            let mut rivals =
+                serving().filter(|row| is_foreign || row.standing == Standing::HasHandlers);
+            let refusal = rivals.find_map(|row| row.program.refusal_of(program));
+            return refusal.map_or(Ok(Standing::HasHandlers), Err);
         }
-        let mut programs = self.rows.iter().map(|row| &*row.program);
-        let other = programs.find(|other| !other.is_empty() && *other != program)?;
-        (!program.is_empty()).then(|| Outcome::OtherProgram(other.into()))
+        if let Some(refusal) = serving().find_map(|row| row.program.refusal_of_emits(program)) {
+            Err(refusal)
+        } else if is_foreign || serving().any(|row| row.program.refusal_of(program).is_some()) {
+            Ok(Standing::OnlyEmits)
+        } else {
+            Ok(Standing::LacksHandlers)
+        }
+    }
+
+    /// Remembers a program with handlers, and displaces the workers that must not stay beside it.
+    fn serve_program(&mut self, program: Program, data: Option<LoadedData>) {
+        for row in self.rows.iter_mut() {
+            let refusal = match row.standing {
+                Standing::LacksHandlers => program.refusal_of(&row.program),
+                Standing::OnlyEmits => program.refusal_of_emits(&row.program),
+                Standing::HasHandlers | Standing::Displaced => None,
+            };
+            if refusal.is_some() {
+                if row.standing.takes_clients() {
+                    self.holders.remove(&row.name);
+                    self.tenure.hand_to(data);
+                }
+                row.standing = Standing::Displaced;
+                row.is_draining = true;
+            }
+        }
+        self.served = Some(program.completed_by(self.served.as_ref()));
     }
 
     /// Whether the buckets of a worker that returns may have gone to another one.
@@ -180,6 +238,11 @@ impl WorkerTable {
         self.rows.iter().filter(move |row| !row.is_draining && is_admitted(row))
     }
 
+    /// The link that serves the keys of a name.
+    fn serving_row(&self, name: u64) -> Option<&WorkerRow> {
+        self.rows.iter().find(|row| row.name == name && row.standing.takes_clients())
+    }
+
     fn single_holder(&self) -> Option<u64> {
         let holder = self.buckets.get(SINGLE_BUCKET)?.holder;
         self.holders.contains_key(&holder).then_some(holder)
@@ -191,14 +254,15 @@ impl WorkerTable {
             return;
         }
         let Some(holder) = self.single_holder() else { return self.tenure.end() };
-        if let Some(row) = self.rows.iter().find(|row| row.name == holder) {
+        if let Some(row) = self.serving_row(holder) {
             self.tenure.offer(row.agent, row.data);
         }
     }
 
     /// Whether this worker has old data, and either holds the single key or has no rival for it.
     pub(super) fn must_restart(&self, agent: u64) -> bool {
-        let Some(row) = self.rows.iter().find(|row| row.agent == agent) else { return false };
+        let row = self.rows.iter().find(|row| row.agent == agent && row.standing.takes_clients());
+        let Some(row) = row else { return false };
         let is_chosen = || {
             self.single_holder() == Some(row.name) || self.candidates(SINGLE_BUCKET).count() == 0
         };
@@ -234,8 +298,7 @@ impl WorkerTable {
 
     /// Whether the holder of the bucket has a link that serves its keys now.
     pub(super) fn is_served(&self, nodes: &NodeTable, bucket: u16) -> bool {
-        let holder = self.buckets.get(bucket).map(|row| row.holder);
-        let link = self.rows.iter().find(|row| Some(row.name) == holder);
+        let link = self.buckets.get(bucket).and_then(|row| self.serving_row(row.holder));
         link.is_some_and(|link| nodes.is_alive(link.owner))
     }
 
@@ -262,6 +325,11 @@ impl WorkerTable {
     /// Removes the workers of ended incarnations, and the holders that have not returned in time.
     fn remove_ended(&mut self, nodes: &NodeTable, now: Moment) {
         let stamp_ms = now.stamp_ms;
+        // These workers have connected below the level.
+        if self.served.is_none() && now.level >= FeatureLevel::TWELFTH {
+            let row = self.rows.iter().find(|row| row.standing == Standing::HasHandlers);
+            self.served = row.map(|row| row.program.clone());
+        }
         if self.rows.iter().any(|row| !nodes.is_alive(row.owner)) {
             self.remove_rows(now, |row| !nodes.is_alive(row.owner));
         }
@@ -285,7 +353,7 @@ impl WorkerTable {
             false => Some(self.buckets.get(bucket_of(key))?),
         };
         let name = bucket.map_or(key, |bucket| bucket.holder);
-        let row = self.rows.iter().find(|row| row.name == name)?;
+        let row = self.serving_row(name)?;
         if key == u64::from(SINGLE_BUCKET) && !self.tenure.admits(row.data) {
             return None;
         }

@@ -24,7 +24,7 @@ const READING_ORDERS: [(&str, &str); 5] = [
     ("raft", "config base network storage apply parcels proposals membership lifecycle"),
     (
         "state",
-        "change nodes sockets sessions once_keys revocations buckets tenure workers callers sliced_calls recovery presence lookup apply snapshot",
+        "change nodes sockets sessions once_keys revocations buckets tenure programs workers callers sliced_calls recovery presence lookup apply snapshot",
     ),
 ];
 

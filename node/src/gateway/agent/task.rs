@@ -20,6 +20,7 @@ use super::cores::waiting_calls::WaitingCalls;
 use super::link::Link;
 use super::link::worker_stream::{EndCause, StreamEnd, WorkerMessage, WorkerStream};
 use super::link::{cleared_presence, option_check};
+use super::listing;
 use super::moves::agent_state::AgentState;
 use super::moves::death_checks::{incarnation_token, report_fence};
 use super::requests::server_events::send_server_event;
@@ -152,7 +153,19 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
             agent.finish(inputs, EndCause::Other).await;
         }
         Err(end) => {
-            if has_left {
+            let cause = end.cause();
+            if cause != EndCause::Other && agent.moves.plan.target().is_none() {
+                gateway.note_end_of_link(agent.link.id);
+            }
+            if end == StreamEnd::Displaced {
+                let frame = AgentCommand::Displaced.frame(r#"["displaced"]"#);
+                agent.channels.pass_to_all(&mut agent.link, frame);
+            }
+            if matches!(end, StreamEnd::Displaced | StreamEnd::StandingChanged) {
+                info!(worker = agent.link.hello.name, reason = %end, "worker must link again");
+                // A worker without handlers has nothing to save.
+                agent.listing.unlist(&agent.link, true);
+            } else if has_left {
                 info!(worker = agent.link.hello.name, "worker has left");
             } else if end == StreamEnd::OldData {
                 info!(worker = agent.link.hello.name, "standby restarts to load the current data");
@@ -161,7 +174,6 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
             } else {
                 warn!(worker = agent.link.hello.name, reason = %end, "worker is lost");
             }
-            let cause = end.cause();
             if cause != EndCause::Other && !agent.link.phase.is_stopping() {
                 gateway.count_lost_worker(&agent.link.hello.name);
             }
@@ -199,6 +211,8 @@ impl Gateway {
             "presence": node.notifies_workers,
             "placement": self.config.placement.as_ref().map(Placement::kind),
             "takeover": self.takeover(),
+            "takes_clients": true,
+            "confirms_leases": true,
             "settings": node.settings,
             "silence_ms": (node.lease + self.stall_grace() + SILENCE_MARGIN).as_millis() as u64,
             "incarnation": incarnation_token(self.io.cluster().raft()),
@@ -218,10 +232,11 @@ impl WorkerAgent {
                 self.listing.keys.renew(Duration::MAX, Instant::now());
             }
         }
+        listing::predict_standing(&mut self.link);
         if !self.link.register_calls() {
             return Err(StreamEnd::Unlisted);
         }
-        self.listing.list(&self.link).await?;
+        self.listing.list(&mut self.link).await?;
         let settled = self.link.resume_calls()?;
         let is_previous_node_alive = self.link.is_previous_node_alive();
         let channel = self.channels.channel_id(&self.link);
@@ -231,6 +246,11 @@ impl WorkerAgent {
             let mut welcome = gateway.welcome(channel.agent);
             welcome["settled"] = settled.into();
             welcome["previous_node_alive"] = is_previous_node_alive.into();
+            if hello.only_emits {
+                welcome["takes_clients"] = false.into();
+                welcome["placement"] = Value::Null;
+                welcome["takeover"] = Value::Null;
+            }
             outgoing.queue_frame("welcome", format_args!("{welcome}"));
         }
         let mut remote = gateway.remote_workers.locked();
@@ -276,6 +296,7 @@ impl WorkerAgent {
                 }
                 _ = inputs.ticks.tick() => {
                     self.handle_tick();
+                    self.listing.handle_tick(&mut self.link);
                     self.check_link()?;
                     self.link.settle_calls();
                     self.listing.renew_lease(&mut self.link);
@@ -287,7 +308,7 @@ impl WorkerAgent {
                     let delay = self.link.gateway.config.heartbeat() * stream.late_pongs();
                     let report = self.load.report_load(&self.link, &self.incoming, delay);
                     self.publish(Some(report));
-                    self.listing.list(&self.link).await?;
+                    self.listing.list(&mut self.link).await?;
                 }
                 _ = pings.tick() => {
                     stream.ping(self.may_read(), self.link.gateway.config.pings_until_lost())?;

@@ -18,6 +18,7 @@ pub(super) mod code {
     pub(in super::super) const WORKER_BUSY: &str = "WorkerBusy";
     pub(in super::super) const FILTER_TYPE: &str = "FilterType";
     pub(in super::super) const OLD_DATA: &str = "OldData";
+    pub(in super::super) const SLOW_SHUTDOWN: &str = "SlowShutdown";
 }
 
 /// What the worker must end or undo after a warning.

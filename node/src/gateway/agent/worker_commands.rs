@@ -178,6 +178,8 @@ impl WorkerAgent {
                 link.warn_of_hidden_namespace(&before);
                 channels.pass_to_all(link, frame)
             }
+            Some(WorkerCommand::Handlers) => listing.handle_first_handler(link),
+            Some(WorkerCommand::Confirm(number)) => listing.confirm_lease(link, number),
             // With a sequence number, the worker's next `welcome` shows whether the `done` has counted.
             Some(WorkerCommand::Done(count)) => {
                 let admission = link.log_number(frame.call);
@@ -195,8 +197,7 @@ impl WorkerAgent {
                 link.phase.begin(LinkStep::Draining, channels.routers.withdraw_offers())
             }
             Some(WorkerCommand::Release) => {
-                link.end_tenure();
-                listing.unlist(link, true);
+                listing.handle_release(link);
                 channels.pass_to_all(link, frame);
                 link.phase.begin(LinkStep::Releasing, channels.routers.withdraw_offers())
             }

@@ -14,7 +14,7 @@ use crate::adapter::EmitFlags;
 use crate::protocol::socketio::{Elements, ParserLimits, Payload, to_well_formed};
 use crate::server::ConnectError;
 use crate::server::room_names::{name_for_worker, to_join, to_select};
-use crate::state::{SessionEdit, SessionFilter, SocketId, TextPatch};
+use crate::state::{Program, SessionEdit, SessionFilter, SocketId, TextPatch};
 
 /// A flag of `emit`: only the sockets of this worker get the packet.
 const OWN_SOCKETS: u64 = 4;
@@ -47,6 +47,15 @@ pub(crate) struct Hello {
     /// Tells two programs of one application's name apart. Empty if the worker may join any.
     #[serde(default)]
     pub(crate) program: String,
+    /// The channel or key of the application's Redis adapter, or empty.
+    #[serde(default)]
+    pub(crate) channel: String,
+    /// Whether the server has neither a handler nor middleware for clients.
+    #[serde(default)]
+    pub(crate) lacks_handlers: bool,
+    /// Set by the agent if the cluster serves another program, so that this worker gets no clients.
+    #[serde(skip)]
+    pub(crate) only_emits: bool,
     /// Whether the worker expects the frame `settings` before `welcome`.
     #[serde(default)]
     pub(crate) checks_settings: bool,
@@ -104,6 +113,7 @@ pub(crate) struct Abilities {
     pub(crate) kept_adapter: bool,
     pub(crate) separate_sessions: bool,
     pub(crate) reconnects: bool,
+    pub(crate) only_emits: bool,
 }
 
 impl Abilities {
@@ -121,7 +131,12 @@ impl Hello {
             kept_adapter: self.kept_adapter,
             reconnects: self.reconnects,
             separate_sessions: self.separate_sessions,
+            only_emits: self.only_emits,
         }
+    }
+
+    pub(crate) fn program(&self) -> Program {
+        Program::new(&self.application, &self.program, &self.channel)
     }
 
     /// Whether the worker is known to handle the events of a connection after it has sent `close`.
@@ -166,6 +181,10 @@ pub(crate) enum WorkerCommand {
         request: u64,
     },
     Namespaces(Vec<String>),
+    /// The server has added its first handler.
+    Handlers,
+    /// The worker's lease has expired, and the worker asks whether it still has its keys.
+    Confirm(u64),
     Done(usize),
     Drain,
     Release,
@@ -225,6 +244,8 @@ pub(crate) enum AgentCommand {
     Poison,
     /// The link has ended, but the worker's process may still run.
     Broken,
+    /// Another program serves the cluster now, and has not checked the worker's clients.
+    Displaced,
     /// The worker of the agent with this id has not crashed.
     Survived(u64),
     /// In place of a `data`. `base` is the CRC-32 of the socket's previous `data`.
@@ -490,6 +511,8 @@ impl CommandParser<'_> {
             },
             "namespaces" => WorkerCommand::Namespaces(self.value()?),
             "gap" => WorkerCommand::Gap,
+            "handlers" => WorkerCommand::Handlers,
+            "confirm" => WorkerCommand::Confirm(self.number()?),
             "drain" => WorkerCommand::Drain,
             "release" => WorkerCommand::Release,
             "moved" => {
@@ -514,6 +537,7 @@ impl CommandParser<'_> {
             }),
             "blame" => WorkerCommand::OfAgent(AgentCommand::Poison),
             "broken" => WorkerCommand::OfAgent(AgentCommand::Broken),
+            "displaced" => WorkerCommand::OfAgent(AgentCommand::Displaced),
             "survived" => WorkerCommand::OfAgent(AgentCommand::Survived(self.number()?)),
             kind => return self.with_target(kind),
         })

@@ -52,6 +52,7 @@ fn content_to_wire(content: &NoticeContent) -> Content {
                 admits: true,
                 reconnects: abilities.reconnects,
                 separate_sessions: abilities.separate_sessions,
+                only_emits: abilities.only_emits,
                 namespaces: namespaces.clone(),
                 resumes,
             })
@@ -95,6 +96,7 @@ fn content_from_wire(content: Content) -> Option<NoticeContent> {
                 kept_adapter: offer.kept_adapter,
                 reconnects: offer.reconnects,
                 separate_sessions: offer.separate_sessions,
+                only_emits: offer.only_emits,
             },
             namespaces: offer.namespaces,
             resumes: offer.resumes,
@@ -288,6 +290,7 @@ mod tests {
                     kept_adapter: true,
                     reconnects: true,
                     separate_sessions: true,
+                    only_emits: true,
                 },
                 namespaces: vec!["/".to_owned()],
                 resumes: true,

@@ -74,12 +74,7 @@ impl Gateway {
             return Vec::new();
         }
         if !self.has_many_keys() {
-            // Only a change ends the tenure of a worker that was lost with its node.
-            let is_vacant = raft.read_state(|state| {
-                let tenure = state.tenure();
-                tenure.number > 0 && !tenure.has_ended && state.place_of(SINGLE_KEY).is_none()
-            });
-            return is_vacant.then(|| bucket_of(SINGLE_KEY)).into_iter().collect();
+            return self.is_tenure_abandoned().then(|| bucket_of(SINGLE_KEY)).into_iter().collect();
         }
         let state = raft.view();
         let changes = self.route(|router, _| router.bucket_counts.take_changes());

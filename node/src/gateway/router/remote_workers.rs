@@ -130,6 +130,9 @@ impl Gateway {
             }
             if is_last {
                 self.route(|router, _| router.drain_worker(id));
+                if self.router().workers.has_ended_link_itself(id) {
+                    self.note_end_of_link(channel.agent);
+                }
                 has_link_ended = true;
             }
             if matches!(content, NoticeContent::Replies { needs_confirmation: true, .. }) {

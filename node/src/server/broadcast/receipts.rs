@@ -279,7 +279,8 @@ fn result(answer: ChangeResult) -> Result<(), Error> {
         | Outcome::TooManyKeys
         | Outcome::Revoked
         | Outcome::OtherApplication(_)
-        | Outcome::OtherProgram(_) => return Ok(()),
+        | Outcome::OtherProgram(_)
+        | Outcome::OtherChannel(_) => return Ok(()),
     };
     Err(kind.into())
 }

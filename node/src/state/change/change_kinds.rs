@@ -4,6 +4,7 @@ use super::Change;
 use super::copy_data::NewData;
 use super::feature_level::FeatureLevel;
 use super::login::ReconnectMode;
+use super::worker_step::WorkerStep;
 
 /// Derives the name, number and feature level of each kind from one table.
 macro_rules! change_kinds {
@@ -109,6 +110,9 @@ impl Change {
             Self::RevocationsExpired { keep_ms: Some(_) } => FeatureLevel::SIXTH,
             Self::CopyData(write) if matches!(write.data, NewData::Patch { .. }) => {
                 FeatureLevel::TENTH
+            }
+            Self::Worker { step: WorkerStep::Up { profile: Some(_), .. }, .. } => {
+                FeatureLevel::TWELFTH
             }
             _ => self.kind_since(),
         }

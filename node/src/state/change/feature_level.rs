@@ -82,7 +82,10 @@ impl FeatureLevel {
     pub(crate) const ELEVENTH: Self = Self(11);
 
     /// A socket can be in more than 4,096 rooms. A join never makes a socket a guest in the room of
-    /// its own id. Snapshots keep format 14.
+    /// its own id.
+    ///
+    /// Adds snapshots of format 15. `WorkerStep::Up` can have a `Profile`, and the state remembers
+    /// the last program with handlers.
     ///
     /// Gateways announce the uncommitted joins and leaves of workers to the client's node.
     pub(crate) const TWELFTH: Self = Self(12);

@@ -73,6 +73,8 @@ pub enum Outcome {
     OtherApplication(ByteString),
     /// `WorkerStep::Up`: workers of this other program are connected.
     OtherProgram(ByteString),
+    /// `WorkerStep::Up`: workers with this other Redis channel are connected.
+    OtherChannel(ByteString),
     /// `Login`: the token is revoked.
     Revoked,
 }

@@ -18,6 +18,7 @@ use super::change::target::Target;
 use super::change::{Change, Incarnation, Namespace, NodeId, Owner};
 use super::nodes::Node;
 use super::presence::Presence;
+use super::programs::{Program, Standing};
 use super::sessions::key_index::SessionKeys;
 use super::sessions::row::SessionRow;
 use super::sockets::SocketRow;
@@ -279,9 +280,13 @@ impl State {
         self.workers.must_restart(agent)
     }
 
-    /// Why a new worker would not be listed now.
-    pub(crate) fn refusal_of_worker(&self, application: &str, program: &str) -> Option<Outcome> {
-        self.workers.refusal(application, program)
+    /// The standing that a new worker would get now, or why it would not be listed.
+    pub(crate) fn standing_for(
+        &self,
+        program: &Program,
+        has_handlers: bool,
+    ) -> Result<Standing, Outcome> {
+        self.workers.standing_for(program, has_handlers)
     }
 
     /// Whether any worker is listed and has not begun to stop.
@@ -289,10 +294,21 @@ impl State {
         self.workers.rows.iter().any(|row| !row.is_draining)
     }
 
-    /// Whether a worker has its link at this node.
+    pub(crate) fn standing_of(&self, agent: u64) -> Option<Standing> {
+        self.workers.rows.iter().find(|row| row.agent == agent).map(|row| row.standing)
+    }
+
+    /// Whether a worker that another program has displaced may still have clients.
+    pub(crate) fn has_displaced_workers(&self) -> bool {
+        let mut rows = self.workers.rows.iter();
+        rows.any(|row| row.standing == Standing::Displaced && self.nodes.is_alive(row.owner))
+    }
+
+    /// Whether a worker that takes clients has its link at this node.
     pub(crate) fn has_workers_at(&self, node: NodeId) -> bool {
         let alive = self.alive(node);
-        let mut owners = self.workers.rows.iter().map(|row| row.owner);
+        let serving = self.workers.rows.iter().filter(|row| row.standing.takes_clients());
+        let mut owners = serving.map(|row| row.owner);
         owners.any(|owner| owner.node == node && Some(owner.incarnation) == alive)
     }
 

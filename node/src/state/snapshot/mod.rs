@@ -35,7 +35,7 @@ use fields::{SESSIONS, SOCKETS, WINDOWS, decode_without, for_each_row};
 /// level does not compile without its entry. The number grows when older versions would misread a
 /// snapshot.
 const FORMAT_OF_LEVEL: [u32; FeatureLevel::LATEST.number() as usize] =
-    [4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 14];
+    [4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
 
 /// The newest format that this version reads.
 const FORMAT: u32 = FORMAT_OF_LEVEL[FORMAT_OF_LEVEL.len() - 1];

@@ -8,6 +8,7 @@ use crate::state::buckets::Bucket;
 use crate::state::callers::Caller;
 use crate::state::change::Owner;
 use crate::state::change::worker_step::LoadedData;
+use crate::state::programs::{Program, Standing};
 use crate::state::tenure::Tenure;
 use crate::state::workers::{Holder, WorkerRow};
 
@@ -26,8 +27,15 @@ impl State {
             agent: row.agent,
             owner: Some(proto::Owner { node: row.owner.node, incarnation: row.owner.incarnation }),
             name: row.name,
-            application: row.application.to_string(),
-            program: row.program.to_string(),
+            application: row.program.application.to_string(),
+            program: row.program.name.to_string(),
+            channel: row.program.channel.to_string(),
+            standing: match row.standing {
+                Standing::HasHandlers => 0,
+                Standing::LacksHandlers => 1,
+                Standing::Displaced => 2,
+                Standing::OnlyEmits => 3,
+            },
             process: row.data.map(|data| data.process),
             after_tenure: row.data.map_or(0, |data| data.after_tenure),
             is_draining: row.is_draining,
@@ -51,6 +59,11 @@ impl State {
         let Tenure { number, agent, process, has_ended } = self.workers.tenure;
         proto::Snapshot {
             tenure: (number > 0).then_some(proto::Tenure { number, agent, process, has_ended }),
+            served_program: self.workers.served.as_ref().map(|program| proto::Program {
+                application: program.application.to_string(),
+                name: program.name.to_string(),
+                channel: program.channel.to_string(),
+            }),
             callers: callers.collect(),
             workers: workers.collect(),
             holders: holders.collect(),
@@ -76,8 +89,14 @@ impl State {
                 agent: row.agent,
                 owner: Owner { node: owner.node, incarnation: owner.incarnation },
                 name: row.name,
-                application: row.application.as_str().into(),
-                program: row.program.as_str().into(),
+                program: Program::new(&row.application, &row.program, &row.channel),
+                standing: match row.standing {
+                    0 => Standing::HasHandlers,
+                    1 => Standing::LacksHandlers,
+                    2 => Standing::Displaced,
+                    3 => Standing::OnlyEmits,
+                    _ => return Err("a worker has an unknown standing"),
+                },
                 data: row
                     .process
                     .map(|process| LoadedData { process, after_tenure: row.after_tenure }),
@@ -97,6 +116,8 @@ impl State {
         let proto::Tenure { number, agent, process, has_ended } =
             snapshot.tenure.unwrap_or_default();
         self.workers.tenure = Tenure { number, agent, process, has_ended };
+        let served = snapshot.served_program.as_ref();
+        self.workers.served = served.map(|it| Program::new(&it.application, &it.name, &it.channel));
         self.workers.epoch = snapshot.worker_epoch;
         for row in &snapshot.buckets {
             let bucket = row.bucket.try_into().map_err(|_| "a bucket is out of range")?;

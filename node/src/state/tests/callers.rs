@@ -13,8 +13,13 @@ impl Log {
     fn link_up(&mut self, node: NodeId, stamp_ms: u64, link: CallerLink, sent: u64) -> Outcome {
         let (agent, name) = (link.process * 100 + link.number, link.process);
         let up = Change::CallerUp(Box::new(CallerUp { link, agent, sent, holder: Some(name) }));
-        let step =
-            WorkerStep::Up { name, application: "chat".into(), program: "".into(), data: None };
+        let step = WorkerStep::Up {
+            name,
+            application: "chat".into(),
+            program: "".into(),
+            data: None,
+            profile: None,
+        };
         let changes = vec![up, Change::Worker { agent, step }];
         self.propose_all(node, stamp_ms, changes).remove(0).outcome
     }

@@ -9,6 +9,7 @@ mod logins;
 mod model;
 mod placement;
 mod presence;
+mod programs;
 mod push_and_workers;
 mod recovery;
 mod rights;

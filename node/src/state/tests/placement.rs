@@ -12,7 +12,13 @@ impl Log {
             1,
             START_MS,
             name,
-            WorkerStep::Up { name, application: "chat".into(), program: "".into(), data: None },
+            WorkerStep::Up {
+                name,
+                application: "chat".into(),
+                program: "".into(),
+                data: None,
+                profile: None,
+            },
         );
     }
 

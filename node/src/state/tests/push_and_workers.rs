@@ -45,7 +45,13 @@ impl Log {
 }
 
 fn up(name: u64) -> WorkerStep {
-    WorkerStep::Up { name, application: "chat".into(), program: "".into(), data: None }
+    WorkerStep::Up {
+        name,
+        application: "chat".into(),
+        program: "".into(),
+        data: None,
+        profile: None,
+    }
 }
 
 fn merge(target: Target, set: serde_json::Value, remove: &[&str]) -> Change {
@@ -197,6 +203,7 @@ fn workers_of_two_programs_are_never_listed_together_but_one_without_a_program_j
         application: "chat".into(),
         program: program.into(),
         data: None,
+        profile: None,
     };
     for (agent, program) in [(10, ""), (11, "chat.js"), (12, ""), (13, "chat.js")] {
         assert_eq!(log.step(1, 0, agent, of(agent, program)), Outcome::Applied);
@@ -211,8 +218,13 @@ fn workers_of_two_programs_are_never_listed_together_but_one_without_a_program_j
 #[test]
 fn workers_of_two_applications_are_never_listed_together() {
     let mut log = Log::at(FeatureLevel::THIRD);
-    let other =
-        || WorkerStep::Up { name: 200, application: "game".into(), program: "".into(), data: None };
+    let other = || WorkerStep::Up {
+        name: 200,
+        application: "game".into(),
+        program: "".into(),
+        data: None,
+        profile: None,
+    };
     log.step(1, 0, 10, up(100));
     assert_eq!(log.step(2, 0, 20, other()), Outcome::OtherApplication("chat".into()));
     assert_eq!(log.state.place_of(200), None);

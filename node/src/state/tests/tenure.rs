@@ -6,7 +6,13 @@ impl Log {
     /// The agent 12 is the second link of the process 1.
     fn link_with_data(&mut self, node: NodeId, agent: u64, name: u64, after_tenure: u64) {
         let data = Some(Box::new(LoadedData { process: agent / 10, after_tenure }));
-        let step = WorkerStep::Up { name, application: "chat".into(), program: "".into(), data };
+        let step = WorkerStep::Up {
+            name,
+            application: "chat".into(),
+            program: "".into(),
+            data,
+            profile: None,
+        };
         self.step(node, 0, agent, step);
     }
 
@@ -66,7 +72,12 @@ fn last_active_process_may_return_until_another_has_served() {
 fn worker_without_loaded_data_takes_over_at_once_and_may_report_its_data_later() {
     let mut log = with_standby(200);
     let (application, program) = ("chat".into(), "".into());
-    log.step(2, 0, 31, WorkerStep::Up { name: 300, application, program, data: None });
+    log.step(
+        2,
+        0,
+        31,
+        WorkerStep::Up { name: 300, application, program, data: None, profile: None },
+    );
     log.step(1, 0, 11, WorkerStep::Gone { may_return: false });
     assert_eq!(log.active_at(0), Some(31));
     log.link_with_data(2, 31, 300, 0);

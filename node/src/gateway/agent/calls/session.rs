@@ -62,7 +62,7 @@ impl Link {
         let raft = self.cluster.raft();
         let hello = &self.hello.calls;
         let link = CallerLink { process: self.process, number: hello.link };
-        let holder = self.gateway.config.placement.is_some().then(|| self.holder_name());
+        let holder = self.placement().is_some().then(|| self.holder_name());
         let up = CallerUp { link, agent: self.id, sent: hello.sent, holder };
         let previous = raft.read_state(|state| state.caller(link.process));
         self.session.previous_node = previous.map(|row| row.incarnation);

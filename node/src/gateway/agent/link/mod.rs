@@ -20,7 +20,7 @@ use super::cores::sockets::Sockets;
 use super::cores::waiting_calls::WaitingCalls;
 use crate::adapter::Cluster;
 use crate::gateway::Gateway;
-use crate::gateway::placement::hash_of;
+use crate::gateway::placement::{Placement, hash_of};
 use crate::gateway::protocol::{Hello, WorkerCommand};
 use crate::gateway::router::WorkerId;
 use crate::raft::Status;
@@ -84,6 +84,11 @@ impl Link {
         self.pending.has_parked()
     }
 
+    /// A worker that only emits has no keys, and is no standby.
+    pub(super) fn placement(&self) -> Option<&Placement> {
+        self.gateway.config.placement.as_ref().filter(|_| !self.hello.only_emits)
+    }
+
     pub(super) fn tell_own_router(&self, command: WorkerCommand) {
         self.gateway.route(|router, facts| router.handle_command(self.worker, command, facts));
     }
@@ -106,7 +111,6 @@ impl Link {
     /// to other workers already.
     pub(super) fn may_write(&self) -> bool {
         let status = || self.cluster.raft().current_status();
-        self.gateway.config.placement.is_none()
-            || !matches!(status(), Status::Fenced | Status::Down)
+        self.placement().is_none() || !matches!(status(), Status::Fenced | Status::Down)
     }
 }

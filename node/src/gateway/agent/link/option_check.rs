@@ -22,11 +22,10 @@ pub(crate) async fn check(
         () = gateway.stopping.cancelled() => return Err(StreamEnd::OutOfService),
     };
     let Some(trial) = &gateway.node.trial else { return Ok(()) };
-    // The listing refuses such a worker, so its options must not restart the nodes.
-    let is_foreign =
-        gateway.io.cluster().raft().read_state(|state| {
-            state.refusal_of_worker(&hello.application, &hello.program).is_some()
-        });
+    // Such a worker gets no clients, so its options must not restart the nodes.
+    let raft = gateway.io.cluster().raft();
+    let standing = raft.read_state(|it| it.standing_for(&hello.program(), !hello.lacks_handlers));
+    let is_foreign = !standing.is_ok_and(|standing| standing.takes_clients());
     if is_foreign || options == trial.applied {
         return Ok(());
     }

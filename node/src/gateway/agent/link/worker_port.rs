@@ -26,6 +26,7 @@ use crate::gateway::Gateway;
 use crate::gateway::agent::moves::death_checks;
 use crate::gateway::agent::task;
 use crate::gateway::protocol::{Hello, VERSION};
+use crate::gateway::single::TENURE_HEADER;
 use crate::metrics::worker_metrics::LINKS_REFUSED;
 use crate::net::{Admission, BoxedIo, GuardedAcceptor, bearer, relay_header};
 use crate::transport::Accept as _;
@@ -115,7 +116,9 @@ impl WorkerHandshake {
         admission.admit();
         match opened {
             Ok((stream, Some(hello)))
-                if hello.application.len().max(hello.program.len()) > MAX_NAME_BYTES =>
+                if [&hello.application, &hello.program, &hello.channel]
+                    .iter()
+                    .any(|name| name.len() > MAX_NAME_BYTES) =>
             {
                 LINKS_REFUSED.add(1);
                 self.warn_of_refusal(StreamEnd::LongApplication);
@@ -226,6 +229,11 @@ impl Callback for &mut WorkerHandshake {
                 let mut refusal = ErrorResponse::new(Some(reason.to_owned()));
                 *refusal.status_mut() = status;
                 refusal.headers_mut().insert(header::CONTENT_LENGTH, reason.len().into());
+                if status == StatusCode::SERVICE_UNAVAILABLE
+                    && let Ok(tenure) = self.gateway.latest_tenure().parse()
+                {
+                    refusal.headers_mut().insert(TENURE_HEADER, tenure);
+                }
                 Err(refusal)
             }
         }

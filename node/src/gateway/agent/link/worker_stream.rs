@@ -24,6 +24,7 @@ pub(crate) type WorkerSocket = WebSocketStream<MeteredStream<Either<TcpStream, B
 const VIOLATION_CODE: u16 = 4400;
 const OTHER_APPLICATION_CODE: u16 = 4409;
 const OLD_DATA_CODE: u16 = 4410;
+const STANDING_CODE: u16 = 4411;
 /// "Try again later" in the registry of WebSocket close codes.
 const RETRY_CODE: u16 = 1013;
 /// The longest reason that fits into a close frame (RFC 6455, section 5.5).
@@ -54,12 +55,18 @@ pub(crate) enum StreamEnd {
     NoOptions,
     #[error("the nodes start again with the options of the application")]
     NewOptions,
-    #[error("the name of an application or a program has at most 64 bytes")]
+    #[error("the name of an application, a program or a channel has at most 64 bytes")]
     LongApplication,
     #[error("one cluster serves one application, and this one has workers of {0:?}")]
     OtherApplication(ByteString),
     #[error("one cluster serves one program, and this one has workers of {0:?}")]
     OtherProgram(ByteString),
+    #[error("one cluster serves one channel, and this one has workers of {0:?}")]
+    OtherChannel(ByteString),
+    #[error("a program with handlers has connected, and gets the clients of this cluster")]
+    Displaced,
+    #[error("the worker's handlers or the cluster's program have changed, so it must link again")]
+    StandingChanged,
     #[error("another worker has served since this process started, so its data may be old")]
     OldData,
     #[error("the cluster has not taken the worker in time")]
@@ -290,10 +297,11 @@ impl WorkerStream {
                 | StreamEnd::TooLarge
                 | StreamEnd::NoOptions
                 | StreamEnd::LongApplication => VIOLATION_CODE,
-                StreamEnd::OtherApplication(_) | StreamEnd::OtherProgram(_) => {
-                    OTHER_APPLICATION_CODE
-                }
+                StreamEnd::OtherApplication(_)
+                | StreamEnd::OtherProgram(_)
+                | StreamEnd::OtherChannel(_) => OTHER_APPLICATION_CODE,
                 StreamEnd::OldData => OLD_DATA_CODE,
+                StreamEnd::Displaced | StreamEnd::StandingChanged => STANDING_CODE,
                 StreamEnd::Unlisted
                 | StreamEnd::NewOptions
                 | StreamEnd::NodeEnded

@@ -38,7 +38,7 @@ impl MoveRequests {
         if link.gateway.stopping.is_cancelled() {
             return self.request_leave(link, channels);
         }
-        if !link.phase.stays() || link.hello.preferred == Some(true) {
+        if !may_move(link) || link.hello.preferred == Some(true) {
             return;
         }
         let counts = counts_for_spreading(link, channels);
@@ -72,7 +72,7 @@ impl MoveRequests {
         let others = channels.routers.iter().map(|it| link.gateway.worker_count_at(it.node()));
         let counts =
             WorkerCounts { own: link.gateway.own_worker_count(), others: others.collect() };
-        let counts = Some(&counts).filter(|it| link.phase.stays() && !it.others.is_empty());
+        let counts = Some(&counts).filter(|it| may_move(link) && !it.others.is_empty());
         match self.plan.next_at_stop(counts) {
             StopStep::Wait => {}
             StopStep::Move(limit) => {
@@ -106,6 +106,11 @@ impl MoveRequests {
         channels.routers.iter().any(|channel| channel.node() == target.node && !channel.is_open())
             || (self.plan.is_asked() && !awaited.all(AwaitedAcks::is_sent))
     }
+}
+
+/// A worker that only emits has no clients to keep, so it opens a new link instead.
+fn may_move(link: &Link) -> bool {
+    link.phase.stays() && !link.hello.only_emits
 }
 
 /// `None` while a node is out of reach, because a move would make all clients wait for it.

@@ -172,7 +172,8 @@ impl Requests {
         let (mut answers, mut is_complete) = (FuturesUnordered::new(), true);
         let lapsed = link.gateway.workers_of_lapsed_peers();
         link.gateway.route(|router, _| {
-            let others = router.workers.active().map(|it| it.id).filter(|id| *id != link.worker);
+            let recipients = router.workers.recipients_of_server_events();
+            let others = recipients.map(|it| it.id).filter(|id| *id != link.worker);
             for worker in others.collect::<Vec<_>>() {
                 let (sender, answer) = (request != 0).then(oneshot::channel).unzip();
                 is_complete &= router.send_question(worker, question.clone(), sender);

@@ -194,6 +194,7 @@ mod tests {
             application: "chat".into(),
             program: "".into(),
             data: None,
+            profile: None,
         };
         let mut state = State::default();
         for change in [

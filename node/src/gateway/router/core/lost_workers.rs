@@ -291,6 +291,14 @@ impl Router {
         match (of, self.workers.get_mut(id)) {
             (AgentCommand::Poison, Some(worker)) => worker.loss.has_poison = true,
             (AgentCommand::Broken, Some(worker)) => worker.loss.is_broken = true,
+            (AgentCommand::Displaced, Some(worker)) => {
+                // A recovered socket would keep what it has got without the new program's checks.
+                for (socket, _) in self.table.sockets_in(&worker.queue.connections) {
+                    self.actions.push(Action::Socket(socket, SocketStep::SetRecoverable(false)));
+                }
+                let close = |it: &ConnectionNumber| Action::Close(*it, ServerCause::WorkerClosed);
+                self.actions.extend(worker.queue.connections.iter().map(close));
+            }
             (&AgentCommand::Survived(agent), _) => {
                 // The new link can be known before the end of the old one.
                 let old = self.workers.iter_mut().filter(|worker| worker.agent == agent);

@@ -41,6 +41,8 @@ pub(crate) struct Worker {
     pub(super) awaits_closes: bool,
     /// The worker has sent `release`. Its link may stay open until its process exits.
     pub(crate) is_released: bool,
+    /// See [`Worker::keep_from_clients`].
+    pub(super) only_gets_server_events: bool,
     pub(super) suspension: Suspension,
     pub(crate) waits: WorkerWaits,
     /// For each [`AdmissionKind`].
@@ -53,6 +55,14 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
+    /// For a worker that only emits. It counts as one that has released its clients, but it still
+    /// gets server-side events until it stops.
+    pub(super) fn keep_from_clients(&mut self) {
+        self.queue.start_draining();
+        self.is_released = true;
+        self.only_gets_server_events = true;
+    }
+
     fn sockets(&self) -> &Admissions {
         &self.admissions[AdmissionKind::Socket as usize]
     }
@@ -152,6 +162,10 @@ impl WorkerPool {
         self.iter().filter(|worker| !worker.queue.is_draining())
     }
 
+    pub(crate) fn recipients_of_server_events(&self) -> impl Iterator<Item = &Worker> {
+        self.iter().filter(|it| !it.queue.is_draining() || it.only_gets_server_events)
+    }
+
     pub(crate) fn unreleased(&self) -> impl Iterator<Item = &Worker> {
         self.iter().filter(|worker| !worker.is_released)
     }
@@ -168,6 +182,11 @@ impl WorkerPool {
 
     pub(crate) fn is_suspended(&self, id: WorkerId) -> bool {
         self.get(id).is_some_and(|worker| worker.suspension != Suspension::None)
+    }
+
+    /// For a worker whose link has ended: whether neither its node nor a move was the cause.
+    pub(crate) fn has_ended_link_itself(&self, id: WorkerId) -> bool {
+        self.get(id).is_some_and(|it| !it.loss.has_survived && it.suspension == Suspension::None)
     }
 
     /// Notes how many connections a worker has from other nodes. Returns those from this one.
@@ -194,10 +213,11 @@ impl WorkerPool {
     }
 
     fn collect_namespaces(&mut self) {
-        let names: BTreeSet<_> = self.iter().flat_map(|it| &it.namespaces).cloned().collect();
+        let serving = self.iter().filter(|it| !it.abilities.only_emits);
+        let names: BTreeSet<_> = serving.flat_map(|it| &it.namespaces).cloned().collect();
         if names.contains("*") {
             self.namespaces = WorkerNamespaces::Any;
-        } else if !self.workers.is_empty() {
+        } else if !names.is_empty() {
             self.namespaces = WorkerNamespaces::Only(names.into());
         }
     }

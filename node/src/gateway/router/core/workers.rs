@@ -33,7 +33,11 @@ impl Router {
     ) -> WorkerId {
         let id = WorkerId(self.next_number());
         let queue = WorkerQueue::new(slot);
-        self.workers.insert(Worker { id, agent, queue, abilities, ..Worker::default() });
+        let mut worker = Worker { id, agent, queue, abilities, ..Worker::default() };
+        if abilities.only_emits {
+            worker.keep_from_clients();
+        }
+        self.workers.insert(worker);
         self.assign_waiting(facts);
         self.actions.push(Action::WakePlacement);
         self.report_workers();
@@ -438,6 +442,7 @@ impl Router {
     pub(crate) fn drain_worker(&mut self, id: WorkerId) {
         let Some(worker) = self.workers.get_mut(id) else { return };
         worker.queue.start_draining();
+        worker.only_gets_server_events = false;
         self.push_to(id, Item::AgentUpdate(AgentUpdate::Drained.into()));
         self.report_workers();
     }

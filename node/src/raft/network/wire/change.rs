@@ -12,9 +12,9 @@ use crate::protocol::socketio::Payload;
 use crate::state::{
     AddressedNotice, CallKey, CallerLink, CallerUp, Calls, Change, CopyData, EmptySpan,
     FeatureLevel, LoadedData, LogPosition, Login, NewData, NodeUp, Once, Packet, PatchPiece, Pid,
-    ReconnectMode, RecoveryTerms, Revoke, RevokedLogin, SessionEdit, SessionFilter, SessionId,
-    SessionMerge, SocketClaim, SocketId, SocketUp, Target, TextPatch, Ticket, TokenLogin,
-    WorkerStep,
+    Profile, ReconnectMode, RecoveryTerms, Revoke, RevokedLogin, SessionEdit, SessionFilter,
+    SessionId, SessionMerge, SocketClaim, SocketId, SocketUp, Target, TextPatch, Ticket,
+    TokenLogin, WorkerStep,
 };
 
 pub(super) fn change_to_wire(change: &Change) -> proto::Change {
@@ -138,13 +138,20 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
         }),
         Change::Worker { agent, step } => {
             let step = match step {
-                WorkerStep::Up { name, application, program, data } => Step::Up(proto::WorkerUp {
-                    process: data.as_ref().map(|data| data.process),
-                    after_tenure: data.as_ref().map_or(0, |data| data.after_tenure),
-                    name: *name,
-                    application: text_to_wire(application),
-                    program: text_to_wire(program),
-                }),
+                WorkerStep::Up { name, application, program, data, profile } => {
+                    Step::Up(proto::WorkerUp {
+                        channel: profile
+                            .as_ref()
+                            .map(|it| text_to_wire(&it.channel))
+                            .unwrap_or_default(),
+                        lacks_handlers: profile.as_ref().is_some_and(|it| !it.has_handlers),
+                        process: data.as_ref().map(|data| data.process),
+                        after_tenure: data.as_ref().map_or(0, |data| data.after_tenure),
+                        name: *name,
+                        application: text_to_wire(application),
+                        program: text_to_wire(program),
+                    })
+                }
                 WorkerStep::Draining => Step::Draining(proto::WorkerDraining {}),
                 &WorkerStep::Gone { may_return } => Step::Gone(proto::WorkerGone { may_return }),
             };
@@ -410,6 +417,7 @@ fn worker_from_wire(worker: proto::WorkerChange) -> Result<Change, WireError> {
             name: up.name,
             application: text(up.application)?,
             program: text(up.program)?,
+            profile: Profile::unless_plain(text(up.channel)?, !up.lacks_handlers),
             data: up
                 .process
                 .map(|process| Box::new(LoadedData { process, after_tenure: up.after_tenure })),
@@ -612,6 +620,7 @@ pub(super) mod tests {
                 name: u64::MAX,
                 application: "chat".into(),
                 program: "app.js".into(),
+                profile: Profile::unless_plain("staff".into(), false),
                 data: Some(Box::new(LoadedData { process: u64::MAX, after_tenure: u64::MAX })),
             }),
             worker(WorkerStep::Draining),

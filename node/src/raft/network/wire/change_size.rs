@@ -85,9 +85,10 @@ fn variable_bytes(change: &Change) -> usize {
                 + field(merge.edit.set_text().len())
                 + merge.edit.remove.iter().map(|key| field(key.len())).sum::<usize>()
         }
-        Change::Worker { step: WorkerStep::Up { application, program, .. }, .. } => {
-            // `process` and `after_tenure` take up to 20 bytes.
-            text(application) + text(program) + 20
+        Change::Worker { step: WorkerStep::Up { application, program, profile, .. }, .. } => {
+            // `process`, `after_tenure` and `lacks_handlers` take up to 22 bytes.
+            let channel = profile.as_ref().map_or(0, |profile| text(&profile.channel));
+            text(application) + text(program) + channel + 22
         }
         Change::Ticket(ticket) => ticket.to_wire().encoded_len(),
         // A varint of 16 bits takes up to three bytes.
@@ -178,7 +179,10 @@ mod tests {
                 merge.edit.remove = vec![text.to_string(); 100];
                 (merge.namespace, merge.target, merge.max_bytes) = (text, to, u64::MAX);
             }
-            Change::Worker { step: WorkerStep::Up { application, program, .. }, .. } => {
+            Change::Worker {
+                step: WorkerStep::Up { application, program, profile, .. }, ..
+            } => {
+                *profile = crate::state::Profile::unless_plain(text.clone(), false);
                 (*application, *program) = (text.clone(), text)
             }
             Change::Ticket(ticket) => ticket.namespace = text,
