@@ -28,6 +28,7 @@ const IN_BUNDLE =
   'or remove register and import "@flotilla/socket.io" in place of "socket.io"';
 
 defaults.application = packageName;
+if (/** @type {NodeJS.Module} */ (module).isPreloading) defaults.startMs = performance.now();
 handOverBeforeListeners();
 expectServer();
 hideOption();

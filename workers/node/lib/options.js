@@ -11,8 +11,8 @@ const URL_FIX =
   "Set FLOTILLA_URL (or the option flotilla.url) to the gateway.address of one or more nodes, such as ws://10.0.0.1:6001,ws://10.0.0.2:6001";
 const KEY_FIX = "Set FLOTILLA_KEY (or the option flotilla.key) to one of the gateway.keys of the nodes";
 
-/** `register` changes this. */
-const defaults = { application: () => "" };
+/** `register` changes these. `startMs` is the time after the start of the process before which no code of the application ran. */
+const defaults = { application: () => "", startMs: 0 };
 
 let createdServers = 0;
 
@@ -89,6 +89,9 @@ function takesOverAtOnce() {
   return value === "immediate";
 }
 
+/** Only a link tells the placement. Until then, the variables for standbys stand for "single". */
+const expectsStandbys = () => Boolean(variable("FLOTILLA_STANDBY_EMITS") ?? variable("FLOTILLA_TAKEOVER"));
+
 /** @param {import("../index").FlotillaOptions} options */
 function readOptions(options) {
   const {
@@ -133,13 +136,16 @@ function readOptions(options) {
     throw new Error("Set FLOTILLA_WORKER_URL (or the option flotilla.workerUrl) to a URL such as http://10.0.0.1:3000");
   if (!Array.isArray(localPaths) || !localPaths.every((path) => String(path).startsWith("/")))
     throw new Error("Set FLOTILLA_LOCAL_PATHS (or the option flotilla.localPaths) to paths such as /healthz,/metrics");
+  const isNamed = (options.application ?? process.env.FLOTILLA_APPLICATION) !== undefined;
   const hasUrl = String(url) !== "" || process.env.NODE_ENV === "production";
   return {
     /** Empty if there is no cluster, outside of production. */
     urls: hasUrl ? String(url).split(",").map(linkUrl) : [],
     key: key.trim(),
     application,
-    program: programName(application, (options.application ?? process.env.FLOTILLA_APPLICATION) !== undefined),
+    program: programName(application, isNamed),
+    /** Whether the user has said which workers belong together, so that the Redis key must not tell them apart. */
+    ignoresChannel: isNamed || process.env.FLOTILLA_PROGRAM !== undefined,
     isNamedInCode: options.application !== undefined,
     clientUrl,
     workerUrl,
@@ -151,8 +157,7 @@ function readOptions(options) {
     keepsAdapter: keepsAdapter(),
     standbyEmits: standbyEmits(),
     takesOverAtOnce: takesOverAtOnce(),
-    /** Only a link tells the placement. Until then, the variables for standbys stand for "single". */
-    expectsStandbys: Boolean(variable("FLOTILLA_STANDBY_EMITS") ?? variable("FLOTILLA_TAKEOVER")),
+    expectsStandbys: expectsStandbys(),
   };
 }
 
@@ -163,6 +168,7 @@ module.exports = {
   URL_FIX,
   WORKERS_PATH,
   defaults,
+  expectsStandbys,
   isChosenServer,
   keepsAdapter,
   readOptions,

@@ -20,6 +20,7 @@ const { checkParser, createReviver } = require("./process/parsers");
 const { ReadingAdapter } = require("./adapters/reading-adapter");
 const { filteringAdapters } = require("./data/session-api");
 const { ensureTestNode } = require("./process/test-node");
+const { guardStart } = require("./process/shutdown");
 const { setImmediate } = require("./timers");
 const { warn, warnOfIgnored } = require("./warnings");
 const { Worker } = require("./worker");
@@ -85,6 +86,8 @@ class Server extends official.Server {
     if (worker) {
       worker.startByItself = (why) => worker.isStopped || this.#startByItself(why);
       noteServer(worker.startByItself);
+      // The application may have read its `.env` file after it loaded this package.
+      guardStart();
       worker.server = this;
       worker.revive = createReviver(common.parser);
       workersByServer.set(this, worker);
@@ -311,5 +314,6 @@ for (const option of ["connectTimeout", "path"]) {
 Object.defineProperty(Server.prototype, "direct", DIRECT_OF_NAMESPACE);
 
 notePackage();
+guardStart();
 
 module.exports = { Server };

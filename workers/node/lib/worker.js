@@ -10,10 +10,11 @@ const { Engine } = require("./sockets/engine");
 const { Fetches } = require("./calls/fetches");
 const { noteEarlyRequest } = require("./process/idle-process");
 const { JobCalls } = require("./emitter/job-calls");
-const { KEY_FIX, URL_FIX, WORKERS_PATH } = require("./options");
+const { KEY_FIX, URL_FIX, WORKERS_PATH, role } = require("./options");
 const { Outbound } = require("./calls/outbound");
 const { findPreferredUrl } = require("./link/preferred-node");
 const { Presence } = require("./calls/presence");
+const { handlersOf } = require("./process/program");
 const { ClientProxy } = require("./handshakes/proxy");
 const { Questions } = require("./calls/questions");
 const { clearReadyFile, writeReadyFile } = require("./process/ready-file");
@@ -35,11 +36,17 @@ const MAX_REDIAL_MS = 1000;
 const LINK_WAIT_MS = 5000;
 /** The close code for a cluster that runs another application or program. All its nodes would say the same. */
 const OTHER_APPLICATION = 4409;
+/** The close code for a worker without handlers that must link again, because it gains or loses the clients. */
+const STANDING_CHANGED = 4411;
 const OWN_CLUSTER =
   "Two different servers would get each other's clients and emits. " +
   "Give this one a cluster of its own, or start it without FLOTILLA_URL. If it only emits, set FLOTILLA_ROLE=job";
 const PROGRAM_FIX = `${OWN_CLUSTER}. Only if it is the same server with another entry file, set FLOTILLA_PROGRAM to the name that the other workers have`;
 const APPLICATION_FIX = `${OWN_CLUSTER}. Only if it is the same server under another name, set FLOTILLA_APPLICATION (or the option flotilla.application) to the name that the other workers have`;
+const CHANNEL_FIX = `${OWN_CLUSTER}. Only if it is the same server with another Redis key, set FLOTILLA_PROGRAM`;
+const ONLY_EMITS =
+  "this server has no handlers and the cluster serves another program, so it gets no clients. Its emits reach that " +
+  "program's clients. If it replaces that program, stop the other workers and start it with FLOTILLA_ROLE=worker";
 /** How often a worker dials while `flotilla try` restarts its nodes. */
 const RESTART_REDIAL_MS = 200;
 /** How often a worker checks whether the startup hooks of its application have finished. */
@@ -62,6 +69,8 @@ function misconfiguration({ host }, { status = 0, reason }, { application, progr
   if (status === 4400) return `The node at ${host} refused this worker: ${reason}`;
   if (status === OTHER_APPLICATION && reason.includes("one program"))
     return `The node at ${host} refused the program "${program}": ${reason}. ${PROGRAM_FIX}`;
+  if (status === OTHER_APPLICATION && reason.includes("one channel"))
+    return `The node at ${host} refused the program "${program}": ${reason}. ${CHANNEL_FIX} to "${program ?? ""}"`;
   if (status === OTHER_APPLICATION)
     return `The node at ${host} refused the application "${application}": ${reason}. ${APPLICATION_FIX}`;
   if ([200, 400, 404].includes(status)) return `${host} takes no workers (${reason}). ${URL_FIX}`;
@@ -93,6 +102,8 @@ class Worker {
   takeover = new Takeover(this);
   /** @type {unknown} the argument of `io.adapter()` */
   oldAdapter;
+  /** @type {string | undefined} the Redis key of the application's adapter */
+  channel;
   workerCount = 1;
   hasOutgoingListeners = false;
   /** @type {any} the Socket.IO server, whose private methods have no types */
@@ -162,6 +173,12 @@ class Worker {
     return this.link !== undefined && this.outbound.role === Role.ACTIVE && !this.dispatcher?.hasLetGo;
   }
 
+  /** Whether the server expects clients. One without handlers may exist only to emit. */
+  get hasHandlers() {
+    const hasChecks = handlersOf(this).length > 0 || this.server.parentNsps.size > 0;
+    return hasChecks || this.presence.hasHandler || role() === "worker";
+  }
+
   /** Resolves at the first link, or at `stop`. Rejects if the nodes refuse the worker before that. */
   start() {
     if (!this.#run) {
@@ -221,7 +238,7 @@ class Worker {
   exit(code) {
     if (code !== 0) this.dispatcher?.dropUndecided();
     const link = this.dispatcher?.link.isLingering ? this.dispatcher.link : this.link;
-    if (link?.flushAtExit() === false) warnNow("unsent", UNSENT);
+    if (link?.flushAtExit(this.takeover.isAwaited) === false) warnNow("unsent", UNSENT);
     if (this.isStarted || link) this.#warnOfLosses();
     this.dispatcher?.reportObservables();
   }
@@ -278,7 +295,9 @@ class Worker {
         nextUrl = urlsAfter(urls, given);
         await dispatcher.end();
       }
+      if (attempt.failure) this.takeover.lastTenure.noteFailedDial(given.href, failure);
       if (signal.aborted) return;
+      if (failure.status === STANDING_CHANGED) continue;
       if (failure.status === OLD_DATA) return this.takeover.restart();
       if (dispatcher?.refusal) throw new Error(dispatcher.refusal);
       if (this.settingsCheck.expectsRestart && !misconfiguration(url, failure, this.options)) {
@@ -300,6 +319,12 @@ class Worker {
       else refusing.delete(given);
       const isLasting = refusing.size === urls.length || failure.status === OTHER_APPLICATION;
       if (isLasting && !this.#clientAddress) throw new Error(fault);
+      // Such a worker was only accepted because it had no handlers. Its start has succeeded, so nothing awaits an error.
+      const last = this.#welcomed;
+      if (failure.status === OTHER_APPLICATION && (last?.takesClients === false || last?.lacksHandlers)) {
+        printNotice(`this worker exits. ${fault}`);
+        process.exit(1);
+      }
       if (isNewFault || (dispatcher?.state !== "released" && failures <= urls.length)) {
         this.#hasWarnedOfLink = true;
         warn(
@@ -322,6 +347,7 @@ class Worker {
     if (given) given.pathname = WORKERS_PATH;
     this.adoptNode(url, welcome);
     this.outbound.beginLink(welcome, link);
+    if (welcome.takes_clients === false && this.#welcomed?.takesClients !== false) printNotice(ONLY_EMITS);
     this.#welcomed = this.dispatcher;
     this.takeover.linked(welcome);
     this.fetches.retry();

@@ -96,6 +96,7 @@ def _install_for_flask() -> None:
         vars(flask).update(_installs_itself=True)
 
 
+launch.guard_start()
 # The command's hook asks for this if it has only started with the import of python-socketio above.
 if globals().get("_installs_itself"):
     install()

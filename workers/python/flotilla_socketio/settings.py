@@ -1,11 +1,10 @@
 """The settings of a server that come from the environment."""
 
-import contextlib
 import logging
 import os
-import sys
 
 from flotilla_worker import ConfigurationError
+from flotilla_worker.settings import announce
 
 log = logging.getLogger("flotilla_socketio")
 
@@ -13,12 +12,7 @@ SKIP_ADVICE = "If the middleware checks no login, set FLOTILLA_MIDDLEWARE=skip"
 
 
 def print_notice(line: str) -> None:
-    """For a fact that needs no action. Python hides the level `INFO` by default."""
-    if log.hasHandlers() and log.isEnabledFor(logging.INFO):
-        log.info("%s", line)
-    elif sys.stderr and log.isEnabledFor(logging.WARNING):
-        with contextlib.suppress(OSError, ValueError):
-            sys.stderr.write(f"Flotilla: {line}\n")
+    announce(line, log)
 
 
 def has_cluster() -> bool:

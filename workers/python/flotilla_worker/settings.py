@@ -1,28 +1,29 @@
 """Where a worker finds the nodes, what it tells them, and when it dials again."""
 
+import contextlib
+import errno
 import itertools
 import logging
 import os
 import platform
 import random
 import signal
+import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 from urllib.parse import urlsplit
 
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
 from .calls.outbound import Outbound
 from .calls.packet_limits import PacketLimits
+from .link.lease import Lease
 from .link.payload import to_json
 from .link.preferred_node import find_preferred_url
 from .process.ready_file import ready_file
 from .sockets.namespaces import Namespaces
 from .standby.takeover import OLD_DATA, Takeover
-
-if TYPE_CHECKING:
-    from .link.liveness import Liveness
 
 # Equal to the version in pyproject.toml.
 VERSION = "0.3.0"
@@ -45,6 +46,16 @@ PROGRAM_FIX = (
     "Give each program its own cluster, or set FLOTILLA_ROLE=job for one that only emits. If this is the same program "
     "with another entry module or project name, set FLOTILLA_PROGRAM to the name in quotes"
 )
+CHANNEL_FIX = (
+    "Give each program its own cluster. If this is the same program with another channel for its message "
+    "queue, set FLOTILLA_PROGRAM to {!r}"
+)
+ONLY_EMITS = (
+    "this server has no handlers and the cluster serves another program, so it gets no clients. Its emits reach that "
+    "program's clients. If it replaces that program, stop the other workers and start it with FLOTILLA_ROLE=worker"
+)
+# The close code for a worker without handlers that must link again, because it gains or loses the clients.
+STANDING_CHANGED = 4411
 # Close codes: the node does not understand this worker, or the cluster runs another application.
 VIOLATION, OTHER_APPLICATION = 4400, 4409
 # Seconds for which `flotilla try` may restart its nodes, before the worker warns that it has no link.
@@ -59,6 +70,15 @@ class ConfigurationError(Exception):
 
 class UnfitNodeError(ConnectionError):
     """The worker cannot move its link to this node."""
+
+
+def announce(line: str, logger: logging.Logger = log) -> None:
+    """Reports a fact that needs no action. Python hides the level `INFO` by default."""
+    if logger.hasHandlers() and logger.isEnabledFor(logging.INFO):
+        logger.info("%s", line)
+    elif sys.stderr and logger.isEnabledFor(logging.WARNING):
+        with contextlib.suppress(OSError, ValueError):
+            sys.stderr.write(f"Flotilla: {line}\n")
 
 
 def worker_name() -> str:
@@ -129,6 +149,13 @@ class Nodes:
         self.packet_limits = PacketLimits()
         # Further fields of the hello.
         self.extras: dict[str, object] = {"program": program} if program else {}
+        # Whether the server expects clients. One without handlers may exist only to emit.
+        self.has_handlers: Callable[[], bool] = lambda: True
+        # What the node of the last link knows, and what it has decided.
+        self._lacks_handlers = False
+        self._takes_clients = True
+        # Whether the last link was only accepted because the worker had no handlers.
+        self._is_tolerated = False
         # Takes the frame `settings`, and returns the element of `options`. Only Socket.IO servers have options.
         self.check_settings: Callable[[dict[str, Any]], str] | None = None
         self._restart_ends_at = 0.0
@@ -153,7 +180,7 @@ class Nodes:
         # `placement` in the welcome of the present link.
         self.placement: str | None = None
         # Of the last link.
-        self.liveness: Liveness | None = None
+        self.lease = Lease()
         self._failures = 0
         self._timeouts = 0
         self._was_linked = False
@@ -188,12 +215,14 @@ class Nodes:
     def hello(self, url: str, ticket: str | None = None) -> str:
         if ticket is None:
             self._calls = self.outbound.next_hello()
+            self._lacks_handlers = not self.has_handlers() and os.environ.get("FLOTILLA_ROLE", "").strip() != "worker"
         hello = {
             "version": 1,
             "name": worker_name(),
             "application": os.environ.get("FLOTILLA_APPLICATION", ""),
             "package": f"python {VERSION}",
             "calls": self._calls,
+            "lacks_handlers": self._lacks_handlers,
             # Only nodes of 0.2.0 read the six constants.
             "admits": True,
             "last_changes": True,
@@ -236,6 +265,21 @@ class Nodes:
         self._logged_faults.clear()
         ready_file.write()
 
+    def note_standing(self, welcome: dict[str, Any]) -> None:
+        takes_clients = welcome.get("takes_clients", True)
+        if self._takes_clients and not takes_clients:
+            announce(ONLY_EMITS)
+        self._takes_clients = takes_clients
+        self._is_tolerated = self._lacks_handlers
+
+    def take_first_handler(self) -> bool:
+        """Returns true once, when a server that had no handlers has added one."""
+        if not (self._lacks_handlers and self.has_handlers()):
+            return False
+        self._lacks_handlers = False
+        self._is_tolerated = not self._takes_clients
+        return True
+
     def moved(self, url: str) -> None:
         self._turn = self._urls.index(url)
         self.namespaces.note_move()
@@ -245,12 +289,16 @@ class Nodes:
         if close_code(error) == OLD_DATA:
             self.takeover.restart()
             return NODE_WAIT
+        if close_code(error) == STANDING_CHANGED:
+            return 0
         url = self._urls[self._turn]
+        tenure = error.response.headers.get("flotilla-tenure") if isinstance(error, InvalidStatus) else None
+        self.takeover.last_tenure.note_failed_dial(url, is_refused(error), tenure)
         node = urlsplit(url).netloc
-        fault = misconfiguration(node, error)
+        fault = misconfiguration(node, error, self.extras.get("program", ""))
         (self._refusing.add if fault else self._refusing.discard)(url)
         is_lasting = len(self._refusing) == self._count or close_code(error) == OTHER_APPLICATION
-        if is_lasting and not self._was_linked:
+        if (is_lasting and not self._was_linked) or (self._is_tolerated and close_code(error) == OTHER_APPLICATION):
             raise ConfigurationError(fault) from None
         # Another process of the application can cause the restart before this one has reached a node.
         if not self._was_linked and not self._restart_ends_at and os.environ.get("FLOTILLA_TRY_FOLDER"):
@@ -277,11 +325,16 @@ def describe(error: BaseException) -> str:
     return repr(error)
 
 
+def is_refused(error: BaseException) -> bool:
+    """Whether nothing listens at an address. For a name with several addresses, asyncio merges their errors."""
+    return isinstance(error, ConnectionRefusedError) or f"[Errno {errno.ECONNREFUSED}]" in str(error)
+
+
 def close_code(error: BaseException) -> int | None:
     return error.rcvd.code if isinstance(error, ConnectionClosed) and error.rcvd else None
 
 
-def misconfiguration(node: str, error: BaseException) -> str | None:
+def misconfiguration(node: str, error: BaseException, program: object) -> str | None:
     if isinstance(error, UnfitNodeError):
         return str(error)
     if isinstance(error, InvalidStatus) and error.response.status_code == 401:
@@ -290,5 +343,7 @@ def misconfiguration(node: str, error: BaseException) -> str | None:
         return f"{node} takes no workers. {URL_FIX}"
     if isinstance(error, ConnectionClosed) and error.rcvd and error.rcvd.code in (VIOLATION, OTHER_APPLICATION):
         fix = f". {PROGRAM_FIX}" if "one program" in error.rcvd.reason else ""
+        if "one channel" in error.rcvd.reason:
+            fix = f". {CHANNEL_FIX.format(program)}"
         return f"The node at {node} refused this worker: {error.rcvd.reason}{fix}"
     return None

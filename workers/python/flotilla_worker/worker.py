@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import signal
+import time
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
@@ -223,6 +224,7 @@ class Worker:
         """False for a standby of the placement "single", and for a worker without a link."""
         outbound = self._outbound
         has_key = outbound.role is Role.ACTIVE and not (self._dispatcher and self._dispatcher.has_let_go)
+        has_key = has_key and self._nodes.lease.is_valid(time.monotonic())
         return outbound.is_linked and not outbound.is_stopped and (has_key or not outbound.is_single)
 
     def stop(self) -> None:
@@ -249,6 +251,7 @@ class Worker:
         self._runs.note_loop()
         try:
             self._nodes = Nodes(self._namespaces, self._outbound, self._program, self._url, self._key)
+            self._nodes.has_handlers = lambda: any(self._handlers.values()) or self._presence.has_handler
             self._packet_limits = self._nodes.packet_limits
             await self._uplink.serve(self._nodes)
             self._nodes.takeover.exit_if_old()
@@ -264,6 +267,7 @@ class Worker:
         dispatcher = Dispatcher(
             outbox,
             node,
+            self._nodes.lease,
             self._handlers,
             self._uplink.spawn,
             self.linked.clear,

@@ -13,6 +13,8 @@ export async function serve(t, cluster, { node = cluster.nodes[0], app, flotilla
     ...options,
     flotilla: { url: node.workersUrl, key: cluster.key, application: "", handover: "seamless", ...flotilla },
   });
+  // Without a handler, the server would get no clients on a cluster that has served another program.
+  io.on("connection", () => {});
   t.after(() => io.close());
   await once(http, "listening");
   await within("a link", io.start());

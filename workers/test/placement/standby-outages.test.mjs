@@ -87,7 +87,7 @@ async function startStandby(t, kind, activeUrl) {
 // The tests mostly wait, so all run at once.
 describe("a standby", { concurrency: true }, () => {
   for (const kind of ["node", "fastapi", "threads"]) {
-    test(`${kind}, is active from its first client to the next lease, also if that client leaves`, async (t) => {
+    test(`${kind}, is active from its first client on, even if that client leaves and a lease lags behind`, async (t) => {
       const { link, request, checks } = await startStandby(t, kind);
       link.send(["connect", 1, 1, "socket", "/", 1, {}, DETAILS, [], {}, {}]);
       await link.take("accept");
@@ -95,7 +95,8 @@ describe("a standby", { concurrency: true }, () => {
       await link.sync();
       assert.equal((await request("/live/socket.io/active")).status, 200);
       link.send(lease(false));
-      await checks(503);
+      await link.sync();
+      await checks(200);
     });
 
     test(`${kind}, without nodes`, { concurrency: 1 }, async (t) => {

@@ -1,5 +1,5 @@
 // With the placement "single", no process serves or saves the data that it has loaded before another one served.
-// SEED=n chooses other orders of the faults.
+// SEED=n chooses other orders of the faults, other lengths of the shutdown code, and the web server for Python.
 
 import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { describe, test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { Network } from "../lib/routes.mjs";
+import { addressReserver } from "../lib/ports.mjs";
 import { SEED, generator } from "../lib/random.mjs";
 import { ask, connect, open } from "../lib/clients.mjs";
 import { FLOTILLA, Process, path, startCluster, until, untilWorkers, within } from "../lib/cluster.mjs";
@@ -20,12 +21,21 @@ const PROGRAMS = {
   "Node.js": [["node", "-r", path("node/register.js"), "../notes.js"]],
   "Node.js without register": ["node ../notes.js"],
   uvicorn: ["uvicorn --host 127.0.0.1 --port 0 notes:app", "asgi"],
-  "gunicorn --preload": [`${GUNICORN} --preload`, "wsgi"],
+  "gunicorn --preload": [`${GUNICORN} --preload`, "threading"],
   flotilla_worker: ["python notes.py", "worker"],
 };
 
-async function startSite(t, [command, KIND]) {
-  const cluster = await startCluster(t, 1, SINGLE);
+const PYTHON_SERVERS = [
+  ["uvicorn", PROGRAMS.uvicorn],
+  ["gunicorn with threads", [GUNICORN, "threading"]],
+  ["gunicorn with gevent", ["gunicorn -k gevent -b 127.0.0.1:0 notes:app", "gevent"]],
+];
+const LONGEST_SAVE_MS = 10_000;
+/** A deployment stops three workers, and each stop can restart all three. */
+const MAX_STARTS_PER_FAULT = 12;
+
+async function startSite(t, [command, KIND], settings) {
+  const cluster = await startCluster(t, 1, { ...SINGLE, ...settings });
   const NOTES = join(cluster.directory, "notes.json");
   writeFileSync(NOTES, "[]");
   return {
@@ -39,7 +49,8 @@ async function startSite(t, [command, KIND]) {
 /** Three supervised workers, each with a link that can be cut, and clients that add notes all the time. */
 async function superviseUnderLoad(t, { cluster, start }, hasPages) {
   const network = new Network(t);
-  const site = { network, acknowledged: [], workers: [], lastPid: 0 };
+  const site = { cluster, network, acknowledged: [], drafts: [], workers: [], started: [], lastPid: 0, isQuiet: false };
+  const openPages = new Set();
   let isOver = false;
   site.end = () => (isOver = true);
   t.after(site.end);
@@ -48,6 +59,7 @@ async function superviseUnderLoad(t, { cluster, start }, hasPages) {
     (async () => {
       while (!isOver) {
         const worker = (site.workers[slot] = start({ FLOTILLA_URL: `ws://${proxy}` }));
+        site.started.push(worker);
         worker.url().then((url) => (worker.page = url), String);
         await worker.ended;
       }
@@ -59,13 +71,16 @@ async function superviseUnderLoad(t, { cluster, start }, hasPages) {
     reconnectionDelayMax: 200,
   });
   const addByPage = async (url, note) => {
+    openPages.add(note);
     const response = await fetch(`${url}/${note}`, { method: "POST" }).catch(() => undefined);
+    openPages.delete(note);
     if (response?.ok) site.acknowledged.push(note);
   };
   (async () => {
     for (let number = 0; !isOver; number += 1) {
       const note = `note-${number}`;
       const { page } = site.workers[number % 3];
+      await until("the end of the quiet", () => !site.isQuiet);
       if (hasPages && page && number % 2) addByPage(page, note);
       else if (client.connected)
         client.emit("add", note, (pid) => (site.acknowledged.push(note), (site.lastPid = pid)));
@@ -77,11 +92,51 @@ async function superviseUnderLoad(t, { cluster, start }, hasPages) {
     site.lastPid = 0;
     return until("an ack", () => site.workers.find(({ group }) => group.includes(String(site.lastPid))));
   };
+  /** Adds a change that only the shutdown code saves, and sets how long that code takes. */
+  site.addDraft = async (shutdownMs) => {
+    const draft = `draft-${site.drafts.length}`;
+    site.drafts.push(draft);
+    assert.deepEqual(await ask(client, "draft", draft, shutdownMs), site.drafts, "the active worker has all drafts");
+  };
+  /** A handler that is already running at a pause may write late, so the pause begins between handlers. */
+  site.pause = async (worker) => {
+    site.isQuiet = true;
+    await until("the last page", () => openPages.size === 0);
+    site.acknowledged.push(await ask(client, "add", "before the pause").then(() => "before the pause"));
+    worker.signalGroup("SIGSTOP");
+    site.isQuiet = false;
+  };
+  site.output = () => site.started.map(({ output }) => output).join("");
+  site.starts = () => site.output().match(/^loaded$/gm).length;
   return site;
 }
 
 const FAULTS = {
-  "a stop": (_site, active) => active.stop("SIGTERM"),
+  async "a stop"(site, active, random) {
+    await site.addDraft(random() * LONGEST_SAVE_MS);
+    await active.stop("SIGTERM");
+  },
+  async "a restart of all workers at once"(site, _active, random) {
+    await site.addDraft(random() * LONGEST_SAVE_MS);
+    await Promise.all(site.workers.map((worker) => worker.stop("SIGTERM")));
+  },
+  async "a pause beyond the lease"(site, active) {
+    await site.pause(active);
+    await until("another worker", () => !active.group.includes(String(site.lastPid)));
+    active.signalGroup("SIGCONT");
+  },
+  async "a stop after that of the node"(site, active, random) {
+    const [node] = site.cluster.nodes;
+    await site.addDraft(random() * LONGEST_SAVE_MS);
+    await node.stop(random() < 0.5 ? "SIGTERM" : "SIGKILL");
+    // The proxies would still accept connections.
+    const repair = await site.network.block(() => true, "refused");
+    await until("a worker without a link", async () => (await fetch(`${active.page}/refused`)).status === 503);
+    await active.stop("SIGTERM");
+    const { listen, gateway } = node.addresses;
+    await site.cluster.resume(node, { "listen.address": listen, "gateway.address": gateway });
+    await repair();
+  },
   "a kill": (_site, active) => (active.signalGroup("SIGKILL"), active.ended),
   "a stop of a standby": ({ workers }, active) => workers.find((worker) => worker !== active).stop("SIGTERM"),
   async "a cut, and a stop behind it"(site, active) {
@@ -132,14 +187,19 @@ describe("a standby", { concurrency: 2 }, () => {
     });
   }
 
-  for (const [index, name] of ["Node.js", "uvicorn"].entries()) {
-    test(`${name}: each acknowledged note outlasts all faults`, async (t) => {
-      const place = await startSite(t, PROGRAMS[name]);
+  const python = PYTHON_SERVERS[SEED % PYTHON_SERVERS.length];
+  for (const [index, [name, program]] of [["Node.js", PROGRAMS["Node.js"]], python].entries()) {
+    test(`${name}: each acknowledged change outlasts all faults`, async (t) => {
+      const reserve = addressReserver(t);
+      const addresses = { "listen.address": await reserve(), "gateway.address": await reserve() };
+      const place = await startSite(t, program, addresses);
       const site = await superviseUnderLoad(t, place, true);
       const random = generator(SEED + index);
       const faults = Object.entries(FAULTS).map((fault) => [random(), ...fault]);
       for (const [, fault, inject] of faults.sort(([one], [other]) => one - other)) {
-        await inject(site, await site.untilServed());
+        const active = await site.untilServed();
+        const starts = site.starts();
+        await inject(site, active, random);
         await site.untilServed();
         const acknowledged = [...site.acknowledged];
         const stored = new Set(place.stored());
@@ -148,10 +208,43 @@ describe("a standby", { concurrency: 2 }, () => {
           [],
           `after ${fault}`,
         );
+        assert.doesNotMatch(site.output(), /overwrites newer notes/, `after ${fault}`);
+        assert.ok(site.starts() - starts <= MAX_STARTS_PER_FAULT, `${site.starts() - starts} starts after ${fault}`);
       }
+      await site.addDraft(0);
       site.end();
     });
 
+    test(`${name}: runs no shutdown code if it is stopped before it listens`, async (t) => {
+      const { start, stored } = await startSite(t, program);
+      const early = start({ NEVER_LISTENS: "1", FLOTILLA_STANDBY_EMITS: "local" });
+      await early.says(/^loaded$/m);
+      assert.equal(await early.stop("SIGTERM"), 0, early.output);
+      assert.match(early.output, /without the application's shutdown code/);
+      assert.deepEqual(stored(), []);
+    });
+
+    test(`${name}: starts once after a crash, and waits for a slow exit only until the timeout`, async (t) => {
+      const { cluster, start, add } = await startSite(t, program, { "gateway.save_timeout": "1s" });
+      const [node] = cluster.nodes;
+      const crashed = start();
+      await add(1);
+      crashed.signalGroup("SIGKILL");
+      await untilWorkers([node], 0);
+      const slow = start();
+      const client = await connect(t, node.url);
+      await ask(client, "draft", "never saved", 600_000);
+      assert.equal(slow.output.match(/^loaded$/gm).length, 1, slow.output);
+
+      const standby = start();
+      await untilWorkers([node], 2);
+      slow.child.kill("SIGTERM");
+      await node.until("the warning", () => node.output.includes("has not exited within gateway.save_timeout"));
+      await until("the standby's exit", () => RESTART.test(standby.output));
+    });
+  }
+
+  for (const name of ["Node.js", "uvicorn"]) {
     test(`${name}: its age counts from its start, and its data stays old after a restart of all nodes`, async (t) => {
       const { cluster, start, add } = await startSite(t, PROGRAMS[name]);
       const network = new Network(t);
@@ -161,6 +254,8 @@ describe("a standby", { concurrency: 2 }, () => {
       const first = start();
       await add(1);
       assert.equal((await fetch(`${await late.url()}/2`)).status, 503, "a process without a link serves no page");
+      const headers = { "Flotilla-Refuse-With": "425" };
+      assert.equal((await fetch(`${await late.url()}/2`, { headers })).status, 425, "a balancer may retry this");
       await first.stop("SIGTERM");
       await cluster.nodes[0].stop("SIGKILL");
       await cluster.resume(cluster.nodes[0], { "gateway.address": route.target });
@@ -199,7 +294,7 @@ describe("a standby", { concurrency: 2 }, () => {
   }
 
   const SHARING = [
-    ["gunicorn -w 2", [`${GUNICORN} -w 2`, "wsgi"]],
+    ["gunicorn -w 2", [`${GUNICORN} -w 2`, "threading"]],
     [
       "Node.js in a cluster",
       [

@@ -105,7 +105,7 @@ async function keepsTokensApart(t, link, isFlask) {
 
 for (const MODE of ["worker", "threading", "flask"]) {
   test(MODE, async (t) => {
-    const { node, says } = await start(t, ["logins.py"], { MODE, FLOTILLA_SESSION_KEYS: "role" });
+    const { node } = await start(t, ["logins.py"], { MODE, FLOTILLA_SESSION_KEYS: "role" });
     const link = await node.link();
     assert.deepEqual([link.hello.admits, Boolean(link.hello.separate_sessions)], [true, MODE === "threading"]);
     if (MODE !== "worker") await keepsTokensApart(t, link, MODE === "flask");
@@ -114,13 +114,6 @@ for (const MODE of ["worker", "threading", "flask"]) {
     if (MODE === "worker") await savesDataFirst(t, link);
     if (MODE === "worker") await showsRecovered(t, link);
     await hidesAuthKeys(t, link);
-
-    await t.test("warns of an unnamed worker with other handlers", async () => {
-      link.send(["workers", 2]);
-      const [, , [event, , digest]] = await link.take("server_emit");
-      link.send(["server_event", "/", [event, "twin", digest], 0], ["server_event", "/", [event, "shop", 1], 0]);
-      await says(/'shop' has other handlers.*FLOTILLA_APPLICATION/);
-    });
 
     if (MODE === "worker") return;
 

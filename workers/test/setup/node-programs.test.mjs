@@ -67,7 +67,10 @@ test("a cluster refuses a second program of a package, and takes another release
   const cluster = await startCluster(t, 1);
   const env = { NODE_OPTIONS: `--require "${path("node/register.js")}"`, NODE_PATH: path("node_modules") };
   const start = (name) =>
-    cluster.spawn(write(name, 'require("socket.io")(0);'), cluster.nodes, { ...env, FLOTILLA_PROGRAM: undefined });
+    cluster.spawn(write(name, 'require("socket.io")(0).on("connection", () => {});'), cluster.nodes, {
+      ...env,
+      FLOTILLA_PROGRAM: undefined,
+    });
   start("shop/chat.js");
   start("next-release/chat.js");
   await untilWorkers(cluster.nodes, 2);

@@ -6,6 +6,7 @@ const { randomUUID } = require("node:crypto");
 const { forwardMembers } = require("./adapter-members");
 const { BridgedAdapter, SERVED } = require("./bridged-adapter");
 const { gate } = require("../sockets/life-cycle");
+const { channelOf } = require("../process/program");
 const { OldCalls } = require("./old-calls");
 const { noteOldCall } = require("./old-senders");
 const { roomName, roomNames } = require("../calls/rooms");
@@ -47,6 +48,7 @@ class KeptAdapter extends BridgedAdapter {
   keep(OldAdapter) {
     this.close();
     const old = (this.#old = new OldAdapter(this.nsp));
+    this.#worker.channel = channelOf(old);
     if (!old.apply || !old.broadcastWithAck)
       throw new Error("FLOTILLA_ADAPTER=keep needs an adapter that extends socket.io-adapter 2.4 or later. Upgrade it");
     this.bridge(old, {

@@ -3,6 +3,7 @@
 "use strict";
 
 const { BridgedAdapter, SERVED } = require("./bridged-adapter");
+const { channelOf } = require("../process/program");
 const { createSubscriber, warnOfFailure } = require("./subscriptions");
 const { printOnce } = require("../warnings");
 
@@ -67,6 +68,7 @@ class ReadingAdapter extends BridgedAdapter {
     const old = createSubscriber(OldAdapter, emptyViewOf(this.nsp));
     if (!old.broadcast || old instanceof BridgedAdapter) return;
     this.#old = old;
+    this.#worker.channel = channelOf(old);
     /** @type {(call: string) => (options: BroadcastOptions) => void} */
     const ignore = (call) => (options) => void (options.except?.has(SERVED) || warnOfUnreadCall(call));
     this.bridge(old, {

@@ -30,6 +30,10 @@ class Presence {
   #isRunning = false;
   #hasWarned = false;
 
+  get hasHandler() {
+    return this.#handler !== undefined;
+  }
+
   /** @param {Handler} handler */
   setHandler(handler) {
     this.#handler = handler;

@@ -401,7 +401,9 @@ class ClientProxy {
       this.#untrack(client);
       return process.nextTick(answerHere);
     }
-    const giveUp = () => (head ? refuse(client, 503) : client.writeHead(503).end(NO_ACTIVE_WORKER));
+    // A balancer can retry this status without repeating a request that has got 503 from the application.
+    const status = request.headers["flotilla-refuse-with"] === "425" ? 425 : 503;
+    const giveUp = () => (head ? refuse(client, status) : client.writeHead(status).end(NO_ACTIVE_WORKER));
     if (route === "nobody") return giveUp();
     const { server, socket } = route;
     const target = { server, path: request.url ?? "/" };

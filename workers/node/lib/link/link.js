@@ -75,9 +75,12 @@ class Link {
   /** @type {(failure: Failure) => void} */
   #resolveClosed = () => {};
   #resolveFinished = this.#resolveClosed;
-  #lease = new Lease(() => {
-    this.#ws.fail({ reason: "it has not renewed the lease, so this worker has given up its placement keys" });
-  });
+  #lease = new Lease(
+    () => this.#ws.fail({ reason: "it has not renewed the lease, so this worker has given up its placement keys" }),
+    (question) => this.send("confirm", question),
+  );
+  /** @type {PromiseWithResolvers<void> | undefined} see `untilLease` */
+  #renewal;
   /** Whether the bytes that were just read have completed a message or a ping. */
   #hasCompleted = false;
   /** Counts the reads that have completed nothing. */
@@ -147,6 +150,7 @@ class Link {
     }
     clearTimeout(this.#welcomeTimer);
     const reason = this.#heartbeat?.stop() ?? failure.reason;
+    this.#endLeaseWait();
     const closeAfterBacklog = () => {
       if (this.#isSliceScheduled) return void setImmediate(closeAfterBacklog);
       this.#lease.cancel();
@@ -194,7 +198,17 @@ class Link {
   }
 
   get hasLease() {
-    return !this.#lease.hasRunOut;
+    return this.#lease.isValid;
+  }
+
+  /** Resolves when the worker has a valid lease again, or the link has ended. Call it only while the link is open. */
+  untilLease() {
+    return (this.#renewal ??= Promise.withResolvers()).promise;
+  }
+
+  #endLeaseWait() {
+    this.#renewal?.resolve();
+    this.#renewal = undefined;
   }
 
   /** The size of all messages for the present WebSocket. */
@@ -225,6 +239,7 @@ class Link {
   /** @param {Welcome} welcome */
   configure(welcome) {
     this.#maxBytes = welcome.max_message_bytes - ENVELOPE_BYTES;
+    this.#lease.noteNode(Boolean(welcome.confirms_leases));
     clearTimeout(this.#welcomeTimer);
     this.#heartbeat?.stop();
     let partialReads = this.#partialReads;
@@ -282,7 +297,8 @@ class Link {
           continue;
         }
         if (frame[0] === "lease") this.#lease.renew(frame[1]);
-        else if (frame[0] === "released") this.#lease.cancel();
+        else if (frame[0] === "confirmed") this.#lease.confirm(frame[1]);
+        else if (frame[0] === "released") this.#lease.release();
         if ((frame[0] === "event" || frame[0] === "answer") && frame[3] > 0)
           decode(frame[2], this.#messageAttachments.splice(0, frame[3]));
         this.#inbox.push(frame);
@@ -290,6 +306,7 @@ class Link {
     } catch {
       return this.#ws.fail({ reason: "it sent a malformed message" });
     }
+    if (this.#renewal && this.hasLease) this.#endLeaseWait();
     if (wasIdle && this.#inbox.length > 0) this.#handleInTick();
   }
 
@@ -298,9 +315,12 @@ class Link {
    * overtake a handler, and `done` is exact when a handler crashes the process.
    */
   #handleNext = () => {
-    if (this.#handled > 0 && performance.now() > this.#sliceEndsAt) {
+    const { hasLease } = this;
+    if (!hasLease || (this.#handled > 0 && performance.now() > this.#sliceEndsAt)) {
       this.flush();
       this.#isSliceScheduled = true;
+      // Without a lease, another worker may have this one's keys, so no handler may start.
+      if (!hasLease && this.isOpen) return void this.untilLease().then(() => this.#beginSlice());
       return void setImmediate(() => this.#beginSlice());
     }
     // Without a quorum, an ack waits for the calls in its message, so each event gets a message of its own.
@@ -485,14 +505,15 @@ class Link {
 
   /**
    * Sends the last message of the process in one write, because with TLS a second one would wait for the event loop.
+   * @param {boolean} [isAwaited] leaves the close to the system, because later `exit` listeners may still save
    * @returns {boolean} false if a part of it cannot leave any more
    */
-  flushAtExit() {
+  flushAtExit(isAwaited) {
     const waiting = this.unsentBytes;
     this.#ws.socket.cork();
     this.flush();
     const isBehind = waiting > 0 && this.unsentBytes > waiting;
-    if (this.isLingering) this.#ws.close();
+    if (this.isLingering && !isAwaited) this.#ws.close();
     this.#ws.socket.uncork();
     return !isBehind && this.unsentBytes < KERNEL_BYTES;
   }

@@ -15,6 +15,8 @@ const { FrameReader, FrameWriter, Opcode } = require("./websocket-frames");
  * @typedef {object} Failure
  * @property {string} reason
  * @property {number} [status] that of HTTP, or a close code
+ * @property {boolean} [isRefused] whether nothing listens at the address
+ * @property {string} [tenure] the header `Flotilla-Tenure` of a node's refusal
  *
  * @typedef {object} Listener
  * @property {() => void} open
@@ -77,7 +79,9 @@ class WebSocketClient {
       this.#readEarlyFrames();
       this.#state = "closing";
     });
-    this.socket.on("error", (error) => this.fail({ reason: error.message || String(error) }));
+    this.socket.on("error", (/** @type {NodeJS.ErrnoException} */ error) =>
+      this.fail({ reason: error.message || String(error), isRefused: error.code === "ECONNREFUSED" }),
+    );
     this.socket.on("close", () => {
       this.#state = "closing";
       this.listener.close(this.#failure ?? { status: CloseCode.ABNORMAL, reason: ENDED });
@@ -165,7 +169,8 @@ class WebSocketClient {
     const head = response.slice(0, Math.max(end, 0));
     const status = Number(/^HTTP\/1\.[01] (\d{3})/.exec(head)?.[1]);
     if (!status) return this.fail({ reason: "its answer is not HTTP" });
-    if (status !== 101) return this.fail({ status, reason: `HTTP ${status}` });
+    const tenure = /^flotilla-tenure:[ \t]*(\S+)/im.exec(head)?.[1];
+    if (status !== 101) return this.fail({ status, reason: `HTTP ${status}`, ...(tenure && { tenure }) });
     const accept = createHash("sha1").update(this.#nonce).update(ACCEPT_SUFFIX).digest("base64");
     if (/^sec-websocket-accept:[ \t]*(\S+)/im.exec(head)?.[1] !== accept)
       return this.fail({ reason: "its answer has a wrong Sec-WebSocket-Accept" });

@@ -80,4 +80,4 @@ function noteStart(why) {
   hasStarted = true;
 }
 
-module.exports = { expectServer, noteEarlyRequest, notePackage, noteServer, noteStart };
+module.exports = { expectServer, hasClusterWorkers, noteEarlyRequest, notePackage, noteServer, noteStart };

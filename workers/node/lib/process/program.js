@@ -1,4 +1,4 @@
-// Names the program of this process by its entry file. The nodes refuse a worker of another program.
+// Describes the program of this process: its entry file, its Redis key and its handlers. The nodes compare programs.
 "use strict";
 
 const { readFileSync, realpathSync } = require("node:fs");
@@ -84,4 +84,26 @@ function programName(application, isNamed) {
   return shortened(name) || undefined;
 }
 
-module.exports = { packageName, programName };
+/**
+ * @param {any} adapter an instance of the application's own adapter
+ * @returns {string | undefined} the option `key` or `channelPrefix` of @socket.io/redis-adapter
+ */
+function channelOf(adapter) {
+  // The channel of a namespace is `<key>#<namespace>#`.
+  return typeof adapter?.channel === "string" ? shortened(adapter.channel.split("#/")[0]) : undefined;
+}
+
+/**
+ * @param {Pick<import("../worker").Worker, "server" | "engine">} worker
+ * @returns {Function[]} the middleware, handshake checks and `connection` handlers of a server
+ */
+function handlersOf({ server, engine }) {
+  const handlers = [...server._nsps.values(), ...server.parentNsps.values()].flatMap((namespace) => [
+    ...namespace._fns,
+    ...namespace.listeners("connection"),
+    ...namespace.listeners("connect"),
+  ]);
+  return [...handlers, ...engine.middlewares, engine.opts.allowRequest].filter(Boolean);
+}
+
+module.exports = { channelOf, handlersOf, packageName, programName };

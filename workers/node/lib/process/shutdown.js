@@ -2,6 +2,10 @@
 "use strict";
 
 const { EventEmitter } = require("node:events");
+const { isMainThread } = require("node:worker_threads");
+const { hasClusterWorkers } = require("./idle-process");
+const { expectsStandbys, variable } = require("../options");
+const { exitWithoutShutdown } = require("../standby/takeover");
 const { warnNow } = require("../warnings");
 
 /** @import { Worker } from "../worker" */
@@ -21,6 +25,7 @@ const exiting = new Set();
 /** From a signal until the last worker has ended. */
 let awaitsHandover = false;
 let hasPatchedExit = false;
+let hasStarted = false;
 
 async function stopAll() {
   await Promise.all([...workers].map((worker) => worker.stop()));
@@ -109,6 +114,26 @@ function onExit(code) {
   for (const worker of new Set([...workers, ...exiting])) worker.exit(code);
 }
 
+/** @param {string} signal */
+function onSignalBeforeStart(signal) {
+  // A primary process serves nobody, and its listeners stop its children.
+  if (!hasClusterWorkers()) exitWithoutShutdown();
+  endStartGuard();
+  if (process.listenerCount(signal) === 0) process.kill(process.pid, signal);
+}
+
+function endStartGuard() {
+  for (const signal of SIGNALS) process.off(signal, onSignalBeforeStart);
+}
+
+/** A process that is stopped before it listens has never been active, so its shutdown code would save old data. */
+function guardStart() {
+  const isWorker = isMainThread && variable("FLOTILLA_URL") && variable("FLOTILLA_ROLE") !== "job";
+  if (hasStarted || !isWorker || !expectsStandbys() || variable("FLOTILLA_TAKEOVER") === "immediate") return;
+  endStartGuard();
+  for (const signal of SIGNALS) process.prependListener(/** @type {NodeJS.Signals} */ (signal), onSignalBeforeStart);
+}
+
 /** @param {Worker} worker */
 function watchProcess(worker) {
   if (workers.size === 0) {
@@ -116,6 +141,8 @@ function watchProcess(worker) {
     process.off("exit", onExit).on("exit", onExit);
   }
   workers.add(worker);
+  hasStarted = true;
+  endStartGuard();
 }
 
 /** @param {Worker} worker */
@@ -163,4 +190,4 @@ function handOverBeforeListeners() {
   process.emit = /** @type {any} */ (emitAfterHandover);
 }
 
-module.exports = { handOverBeforeListeners, unwatchProcess, watchProcess, workers };
+module.exports = { guardStart, handOverBeforeListeners, unwatchProcess, watchProcess, workers };

@@ -4,6 +4,7 @@
 // because a server that is never used does no harm.
 "use strict";
 
+const { handlersOf } = require("./program");
 const { workers } = require("./shutdown");
 
 /** @import { Worker } from "../worker" */
@@ -34,13 +35,8 @@ function wouldMixClients({ options: one }, { options: other }) {
  * @returns {string[]}
  */
 function traitsOf({ server, engine }) {
-  const handlers = [...server._nsps.values(), ...server.parentNsps.values()].flatMap((namespace) => [
-    ...namespace._fns,
-    ...namespace.listeners("connection"),
-    ...namespace.listeners("connect"),
-  ]);
   const path = String(engine.opts.path ?? server.path()).replace(/^\/socket\.io\/?$/, "");
-  return [...handlers, ...engine.middlewares, engine.opts.allowRequest, path].filter(Boolean).map(String);
+  return [...handlersOf({ server, engine }), path].filter(Boolean).map(String);
 }
 
 /**

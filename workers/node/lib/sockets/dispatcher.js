@@ -138,6 +138,8 @@ class Dispatcher {
   placement = null;
   /** Whether the sockets of this link have ended in this worker. */
   hasLetGo = false;
+  /** @type {boolean | undefined} whether the node gives this worker clients. A node of 0.2.0 does not say */
+  takesClients;
   #maxMessageBytes = 0;
   #isSeamless;
   #isNodeStopping = false;
@@ -182,6 +184,7 @@ class Dispatcher {
     const { name, application, program, keepsAdapter, handover } = worker.options;
     this.#isSeamless = handover === "seamless";
     const namespaces = (this.#namespaces = namespacesOf(worker.server));
+    this.lacksHandlers = !worker.hasHandlers;
     const abilities = {
       // Only nodes of 0.2.0 read the six constants.
       admits: true,
@@ -199,6 +202,8 @@ class Dispatcher {
       name,
       application,
       program,
+      channel: worker.options.ignoresChannel ? undefined : worker.channel,
+      lacks_handlers: this.lacksHandlers,
       allow_request: true,
       answers_requests: true,
       ...abilities,
@@ -256,6 +261,7 @@ class Dispatcher {
     const ended = frame[0] === "disconnected" && this.handles.get(frame[1]);
     if (ended) ended.isStale = true;
     connection.heldFrames.add(() => {
+      if (!this.link.hasLease && (frame[0] === "event" || frame[0] === "connected")) return;
       this.#heldStep = ++this.link.step;
       this.#handle(frame, connection);
     });
@@ -281,6 +287,7 @@ class Dispatcher {
     this.#heldSockets.set(connect.number, connection);
     connection.heldFrames.add(() => {
       this.#heldSockets.delete(connect.number);
+      if (!this.link.hasLease) return;
       this.#heldStep = ++this.link.step;
       this.#connect(connect);
       if (connection.heldFrames?.size) this.adoptions.holdFrames(this.handles.get(connect.number));
@@ -339,6 +346,7 @@ class Dispatcher {
   /** @param {import("../link/frames").Welcome} welcome of the first node, or of the node to which the link has moved */
   #configure(welcome) {
     this.linkId = welcome.link;
+    this.takesClients = welcome.takes_clients;
     this.#incarnation = welcome.incarnation;
     this.maxDataBytes = welcome.max_data_bytes;
     this.#maxMessageBytes = welcome.max_message_bytes;
@@ -359,7 +367,7 @@ class Dispatcher {
   async #moveLink(ticket, isReturn) {
     if (this.#move || this.stoppedAt !== 0) return;
     const move = (this.#move = new AbortController());
-    const hello = { ...this.#hello, namespaces: this.#namespaces, ticket };
+    const hello = { ...this.#hello, namespaces: this.#namespaces, lacks_handlers: this.lacksHandlers, ticket };
     const present = { url: this.url, placement: this.placement };
     const arrival = await findArrival(this.worker, present, hello, isReturn, move.signal);
     const isWanted = !move.signal.aborted && this.link.isOpen;
@@ -407,8 +415,9 @@ class Dispatcher {
       this.#configure(welcome);
       this.worker.linked(this.url, welcome, this.link);
     },
-    lease: ([, , isActive]) => {
-      if (!this.hasReleased) this.worker.outbound.changeRole(isActive ? "activate" : "stand by");
+    lease: (frame) => {
+      if (!this.hasReleased) this.worker.outbound.changeRole(frame[2] ? "activate" : "stand by");
+      this.worker.takeover.lastTenure.noteLease(frame, this.worker.workerCount, performance.now());
       this.worker.standby.leased();
     },
     settled: ([, number]) => this.worker.outbound.acknowledge(number),
@@ -448,8 +457,8 @@ class Dispatcher {
     },
     stopping: () => {
       this.#isNodeStopping = true;
-      if (this.link.isLingering) this.link.close();
-      else this.handOver();
+      if (!this.link.isLingering) this.handOver();
+      else if (!this.worker.takeover.isAwaited) this.link.close();
     },
     drained: () => (this.state = "drained"),
     released: () => (this.state = "released"),
@@ -544,6 +553,12 @@ class Dispatcher {
     for (const handle of touched) handle.touch();
   }
 
+  #reportHandlers() {
+    if (!this.lacksHandlers || this.takesClients === undefined || !this.worker.hasHandlers) return;
+    this.lacksHandlers = false;
+    this.link.send("handlers");
+  }
+
   /** Writes the frames that belong behind the effects of a message. */
   finishMessage() {
     if (this.touched.size > 0) {
@@ -560,6 +575,7 @@ class Dispatcher {
   /** Saves changes of `data` that were made through a kept reference, and so have touched no socket. */
   #sweep() {
     this.#reportNamespaces();
+    this.#reportHandlers();
     this.worker.backlogReports.check(this);
     const pass = Symbol();
     this.sharedCollections.expire();
@@ -587,10 +603,10 @@ class Dispatcher {
   handOver() {
     return (this.#handover ??= this.#release().then(() => {
       const { isExiting, isStopped, options, takeover } = this.worker;
-      const isReleased = this.link.isOpen && this.state === "released" && !this.#isNodeStopping;
+      const isReleased = this.link.isOpen && this.state === "released";
       // With placement, this worker's memory is stale now. With a kept adapter, that adapter carries the calls.
-      const needsLink = takeover.isAwaited || (!this.placement && !options.keepsAdapter);
-      if (isReleased && isExiting && isStopped && needsLink) return this.link.linger();
+      const sendsLastCalls = isExiting && !this.#isNodeStopping && !this.placement && !options.keepsAdapter;
+      if (isReleased && isStopped && (sendsLastCalls || takeover.isAwaited)) return this.link.linger();
       this.reportObservables();
       return this.link.close();
     }));
@@ -652,6 +668,7 @@ class Dispatcher {
     this.hasReleased = true;
     await this.#ask("release", "released");
     if (!this.worker.isStopped || /** @type {string} */ (this.state) !== "released") outbound.changeRole("reset");
+    else takeover.noteRelease();
     await this.#until(isQuiet, timeLeft - RELEASE_WAIT_MS);
     // No shutdown code of a process with old data waits for its requests.
     const patience = takeover.mayHaveOldData ? Math.max(drainTimeout, PASS_ON_WAIT_MS) : PASS_ON_WAIT_MS;
@@ -743,6 +760,7 @@ class Dispatcher {
     if (this.worker.link) this.questions.holdProcess();
     else this.questions.abandonAll();
     this.worker.standby.unlinked();
+    this.worker.takeover.lastTenure.noteEndOfLink(performance.now());
     // No other worker gets the held events, and the code after an `await` may add a listener for the end.
     const isHolding = () => [...this.#connections.values()].some(({ heldFrames }) => heldFrames?.isHolding);
     while (isHolding()) {

@@ -319,12 +319,12 @@ class Connection extends EventEmitter {
 
   /** @param {Promise<void>} change of rooms, which a handler awaits */
   holdUntil(change) {
-    (this.heldFrames ??= new HeldFrames()).holdUntil(change);
+    (this.heldFrames ??= new HeldFrames(this.link)).holdUntil(change);
   }
 
   /** @param {Promise<void>} verdict */
   holdForLogin(verdict) {
-    (this.heldFrames ??= new HeldFrames()).holdForLogin(verdict);
+    (this.heldFrames ??= new HeldFrames(this.link)).holdForLogin(verdict);
   }
 
   /**

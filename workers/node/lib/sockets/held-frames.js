@@ -24,6 +24,12 @@ class HeldFrames {
   /** @type {{ heldAt: number, handle: () => void }[]} */
   #frames = [];
   #isHandling = false;
+  #link;
+
+  /** @param {Pick<import("../link/link").Link, "hasLease" | "isOpen" | "untilLease">} link */
+  constructor(link) {
+    this.#link = link;
+  }
 
   /** Whether the next frame of the connection must go through `add`. */
   get isHolding() {
@@ -71,7 +77,7 @@ class HeldFrames {
         "held frames",
         `A client's events no longer wait for an awaited join or leave, because more than ${MAX_FRAMES} wait, or one has waited ${MAX_HOLD_MS} ms`,
       );
-    }
+    } else if (!this.#link.hasLease && this.#link.isOpen) return void this.holdUntil(this.#link.untilLease());
     this.#isHandling = true;
     afterReactions(() => {
       this.#isHandling = false;

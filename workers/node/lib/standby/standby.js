@@ -123,7 +123,7 @@ class Standby {
 
   /** The result of the check for load balancers. */
   get isActive() {
-    return this.#worker.link?.isLingering === false && (!this.#isSingle || this.#worker.hasSingleKey);
+    return this.#worker.link?.isLingering === false && (!this.#isSingle || this.hasLeasedKey);
   }
 
   get hasLeasedKey() {

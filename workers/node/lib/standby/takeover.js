@@ -1,6 +1,8 @@
 // With the placement "single", keeps a process with old data from serving it, and from saving it at its exit.
 "use strict";
 
+const { LastTenure } = require("./last-tenure");
+const { defaults } = require("../options");
 const { Role } = require("./role");
 const { delay, performance } = require("../timers");
 const { printNotice } = require("../warnings");
@@ -9,13 +11,13 @@ const { printNotice } = require("../warnings");
 const OLD_DATA = 4410;
 /** EX_TEMPFAIL of sysexits.h. */
 const RESTART_CODE = 75;
-/** The time in which waiting requests get their 503. */
+/** The time in which waiting requests are refused. */
 const LAST_RESPONSES_MS = 20;
 const RESTART =
   "this standby exits, because another worker has served since its start, so its data may be old. " +
   "Its supervisor must start it again. If the application loads nothing at its start, set FLOTILLA_TAKEOVER=immediate";
 const NO_SHUTDOWN =
-  "this worker stops without the application's shutdown code, because it is not the active worker, so its data may be old";
+  "this worker stops without the application's shutdown code, because another worker may have served since its start, so its data may be old";
 
 /** Unlike `process.exit`, runs no listener. Libraries for exit hooks replace it later. */
 const reallyExit = /** @type {any} */ (process).reallyExit.bind(process);
@@ -26,9 +28,14 @@ function exitAtOnce(code, cause) {
   return /** @type {never} */ (reallyExit(code));
 }
 
+const exitWithoutShutdown = () => exitAtOnce(0, NO_SHUTDOWN);
+
 class Takeover {
   /** @type {"restart" | "warn" | null | undefined} of the last `welcome` */
   #kind;
+  /** Whether the node has confirmed the handover of this stopping worker, while the last tenure was its own. */
+  #hasLeftAsHolder = false;
+  lastTenure = new LastTenure();
   #worker;
 
   /** @param {import("../worker").Worker} worker */
@@ -39,33 +46,44 @@ class Takeover {
   /** The field `age_ms` of a hello. The steady clock stops while the system is suspended. */
   get age() {
     if (this.#worker.options.takesOverAtOnce) return undefined;
-    return Math.ceil(Math.max(performance.now(), Date.now() - performance.timeOrigin));
+    return Math.ceil(Math.max(performance.now(), Date.now() - performance.timeOrigin) - defaults.startMs);
   }
 
   /** @param {import("../link/frames").Welcome} welcome */
   linked(welcome) {
     this.#kind = welcome.takeover ?? null;
+    this.#hasLeftAsHolder = false;
+  }
+
+  /** A worker that has just linked again has the last tenure before a lease makes it active. */
+  noteRelease() {
+    this.#hasLeftAsHolder = this.lastTenure.isOwn;
+  }
+
+  get #hasLeftAsActive() {
+    return this.#hasLeftAsHolder || this.#worker.outbound.role === Role.RELEASED;
   }
 
   /** Whether the standbys wait for the end of this worker's link, and so for its shutdown code. */
   get isAwaited() {
-    const { options, outbound } = this.#worker;
-    return this.#kind === "restart" && outbound.role === Role.RELEASED && !options.takesOverAtOnce;
+    return this.#kind === "restart" && this.#hasLeftAsActive && !this.#worker.options.takesOverAtOnce;
   }
 
   get mayHaveOldData() {
     const { options, outbound, standby } = this.#worker;
-    if (options.takesOverAtOnce || outbound.role === Role.RELEASED || standby.hasLeasedKey) return false;
+    if (options.takesOverAtOnce || this.#hasLeftAsActive || standby.hasLeasedKey) return false;
+    if (this.lastTenure.maySave(performance.now())) return false;
     if (this.#kind === undefined) return options.expectsStandbys;
     return this.#kind === "restart" || (this.#kind === "warn" && outbound.role === Role.STANDBY);
   }
 
   /** Called after a stop signal. */
   exitIfOld() {
-    if (this.mayHaveOldData) exitAtOnce(0, NO_SHUTDOWN);
+    if (this.mayHaveOldData) exitWithoutShutdown();
   }
 
   async restart() {
+    this.lastTenure.isOwn = false;
     this.#worker.standby.refuseRequests();
     await delay(LAST_RESPONSES_MS);
     exitAtOnce(RESTART_CODE, RESTART);
@@ -75,3 +93,4 @@ class Takeover {
 exports.OLD_DATA = OLD_DATA;
 exports.Takeover = Takeover;
 exports.exitAtOnce = exitAtOnce;
+exports.exitWithoutShutdown = exitWithoutShutdown;

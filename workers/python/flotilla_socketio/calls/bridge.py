@@ -18,8 +18,7 @@ from flotilla_worker.link.link_core import Node
 from flotilla_worker.link.link_reports import LinkReports
 from flotilla_worker.link.outbox import Outbox
 from flotilla_worker.link.payload import DIRECT, Payload, emit_frame, encode_frame, room_name, room_names
-from flotilla_worker.process.other_applications import OtherApplications
-from flotilla_worker.process.program import program_name
+from flotilla_worker.process.program import channel_name, program_name
 from flotilla_worker.settings import ConfigurationError, Nodes, mutes_standby
 from flotilla_worker.sockets.dropped_effects import drops_effects
 from flotilla_worker.sockets.life import CONNECTING, GONE, LOST, SERVED, Cause, Life, Phase, ending_socket, fate
@@ -99,7 +98,7 @@ class Bridge:
         self.nodes.check_settings = self.settings_check.answer
         self.nodes.extras.update(separate_sessions=True, allow_request=True, answers_requests=True)
         self.handshakes = Handshakes(self, options)
-        self.others = OtherApplications(lambda: events_of(server), log)
+        self.nodes.has_handlers = self.has_handlers
         self._link_reports = LinkReports(log)
         self.reconnects = reconnects_at_handover()
         self.nodes.extras["reconnects"] = self.reconnects
@@ -150,9 +149,13 @@ class Bridge:
             if self.queue_reader:
                 self.queue_reader.listen()
 
+    def has_handlers(self) -> bool:
+        return bool(self.server.handlers or self.server.namespace_handlers or self.presence.has_handler)
+
     def prepare_link(self) -> None:
         """Called before the first link. Raises `ConfigurationError`."""
         check_serializer(self.server.packet_class)
+        self.nodes.extras["channel"] = channel_name(self.server._given_manager)
         limits = parser_limits(self.server.packet_class)
         self.nodes.extras["parser_limits"] = self.nodes.packet_limits.of_parser = limits
         if self.kept:
@@ -637,12 +640,6 @@ def ended_with_link(sid: object, namespace: str) -> Life | None:
     """Returns the socket with this sid if its link has ended, and the caller is its `disconnect` handler."""
     socket = ending_socket.get()
     return socket if socket and socket.ref.link.is_closed and socket.ref.name[:2] == (namespace, sid) else None
-
-
-def events_of(server: Any) -> list[tuple[str, object]]:
-    functions = [(space, event) for space, events in server.handlers.items() for event in events]
-    classes = server.namespace_handlers.items()
-    return functions + [(space, name[3:]) for space, item in classes for name in dir(item) if name.startswith("on_")]
 
 
 def has_no_name(room: object) -> bool:

@@ -44,10 +44,12 @@ def plain(status: int, text: str) -> tuple[Head, bytes]:
     return Head(status, HTTPStatus(status).phrase, headers), text.encode()
 
 
-OUTCOMES: dict[Outcome, tuple[Answer, ...]] = {
-    Outcome.HERE: (None,),
-    Outcome.NOBODY: plain(503, "no active worker can take this request"),
-}
+def answers_for(outcome: Outcome, request: Request) -> tuple[Answer, ...]:
+    if outcome is Outcome.HERE:
+        return (None,)
+    # A balancer can retry this status without repeating a request that has got 503 from the application.
+    status = 425 if request.header("flotilla-refuse-with") == "425" else 503
+    return plain(status, "no active worker can take this request")
 
 
 def unanswered(error: Exception) -> tuple[Answer, ...]:
@@ -117,7 +119,7 @@ async def answer_async(
                 if isinstance(step, float):
                     await asyncio.sleep(step)
                 elif isinstance(step, Outcome):
-                    answers = OUTCOMES[step]
+                    answers = answers_for(step, request)
                 else:
                     try:
                         streams = await step.connect_async(tls_probe(request, own_path))
@@ -286,7 +288,7 @@ def answer_blocking(
                 if isinstance(step, float):
                     eio.sleep(step)
                 elif isinstance(step, Outcome):
-                    answers = OUTCOMES[step]
+                    answers = answers_for(step, request)
                 else:
                     try:
                         stream = step.connect_blocking(eio.async_mode, tls_probe(request, own_path))

@@ -16,8 +16,10 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
+from flotilla_worker.standby.takeover import NO_SHUTDOWN, exit_at_once, expects_standbys
+
 from .. import patching
-from ..settings import log, role
+from ..settings import has_cluster, log, role
 from . import listeners, outermost, process, signals, two_servers, web_servers
 from .listeners import Listener
 
@@ -53,6 +55,7 @@ class Launch:
         self._others: set[object] = set()
         # Whether a server has the class of python-socketio, although `install` has replaced that.
         self.has_plain_server = False
+        self._has_guarded_start = False
 
     def _reset(self, is_forked: bool) -> None:
         self._is_forked = is_forked
@@ -65,6 +68,30 @@ class Launch:
         # The applications that the web server shows, if it is one for WSGI.
         self._apps: list[object] = []
         self._loop: asyncio.AbstractEventLoop | None = None
+
+    def guard_start(self) -> None:
+        """A process that is stopped before it listens has never been active, so its shutdown code would save old data.
+
+        The first server that starts takes the signals over.
+        """
+        is_worker = has_cluster() and os.environ.get("FLOTILLA_ROLE", "").strip() != "job"
+        may_be_old = expects_standbys() and os.environ.get("FLOTILLA_TAKEOVER", "").strip() != "immediate"
+        if self._has_guarded_start or not (is_worker and may_be_old):
+            return
+        self._has_guarded_start = True
+        # These masters fork later, which a thread would disturb.
+        if "uwsgi" in sys.modules or web_servers.is_preloading():
+            return
+        received: list[None] = []
+
+        def stop() -> None:
+            received.append(None)
+            # A supervisor serves nobody, and its handlers stop its children.
+            if not (has_children() and (listeners.open_listeners() or web_servers.is_reloader_of_uvicorn())):
+                exit_at_once(0, NO_SHUTDOWN, log)
+
+        if signals.open_main_thread():
+            signals.hold(signals.Service(stop, lambda: not received, lambda: 0))
 
     def expect_server(self) -> None:
         if role() == "job":
@@ -80,6 +107,9 @@ class Launch:
             self._start_watching()
 
     def add(self, server: Any) -> None:
+        if not process.servers:
+            # The application may have read its `.env` file after it imported this package.
+            self.guard_start()
         process.servers.append(server)
         self._may_restart = self._is_done
         if role() == "job":

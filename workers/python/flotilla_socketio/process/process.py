@@ -39,7 +39,7 @@ def is_child_of_reloader() -> bool:
 
 
 def has_handlers() -> bool:
-    return any(server.handlers or server.namespace_handlers or server.bridge.presence.has_handler for server in servers)
+    return any(server.bridge.has_handlers() for server in servers)
 
 
 def announce(reason: str) -> None:

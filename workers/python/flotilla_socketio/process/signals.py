@@ -36,13 +36,17 @@ _calls: list[Callable[[], object]] = []
 _main_thread: int | None = None
 
 
-def open_main_thread() -> None:
-    """Lets `in_main_thread` work from now on, if the caller is that thread. Processes ignore SIGURG by default."""
+def open_main_thread() -> bool:
+    """Lets `in_main_thread` work from now on, if the caller is that thread. Returns whether it works.
+
+    Processes ignore SIGURG by default.
+    """
     global _main_thread
     if IS_POSIX and signal.getsignal(signal.SIGURG) is signal.SIG_DFL:
         with contextlib.suppress(ValueError):
             signal.signal(signal.SIGURG, _run_calls)
             _main_thread = patching.thread_id()
+    return _main_thread is not None
 
 
 def in_main_thread(call: Callable[[], object]) -> None:

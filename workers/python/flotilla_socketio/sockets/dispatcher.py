@@ -74,6 +74,7 @@ class Dispatcher:
         self.reconnects = bridge.reconnects
         self._bridge = bridge
         bridge.nodes.namespaces.note_link(outbox)
+        self._lease = bridge.nodes.lease
         self._server = bridge.server
         self._registry = bridge.registry
         self._sockets: dict[int, Socket] = {}
@@ -122,11 +123,8 @@ class Dispatcher:
                     self._bridge.confirmations.settle_all(None)
             case ["workers", *_]:
                 self._bridge.standby.note_workers()
-                self._bridge.others.receive(frame, self.outbox)
             case ["server_event", _, [event, *_], question, *_] if event == ACTIVE_EVENT and question:
                 self.outbox.send("server_answer", question, [self._bridge.standby.answer(self._is_leaving)])
-            case ["server_event", *_]:
-                self._bridge.others.receive(frame, self.outbox)
             case ["presence", question, events, *_]:
                 if self._bridge.presence.receive(Batch(self.outbox, question, events)):
                     self._bridge.runner.submit(object(), self._bridge.presence.run, False, self._bridge.context.copy())
@@ -138,7 +136,7 @@ class Dispatcher:
                 self._bridge.transports.pop(number, None)
                 self._environs.pop(number, None)
             case ["request", question, request, *_]:
-                job = partial(self._bridge.handshakes.answer, self.outbox, question, request)
+                job = partial(self._answer_request, question, request)
                 self._bridge.runner.submit(object(), job, True, self._bridge.context.copy())
             case ["namespace", question, name, *_]:
                 self.outbox.send("verdict", question, None if self._has_namespace(name) else "Unable to connect")
@@ -275,9 +273,17 @@ class Dispatcher:
         self.outbox.send("close", socket.connection_number)
         self._accept(socket)
 
+    async def _may_start(self) -> bool:
+        """Without a lease, another worker may have this one's keys, so no handler may start."""
+        return await self._lease.until_valid(self._bridge.runner.wait)
+
+    async def _answer_request(self, question: int, request: dict[str, Any]) -> None:
+        if await self._may_start():
+            await self._bridge.handshakes.answer(self.outbox, question, request)
+
     async def _admit(self, socket: Socket) -> None:
         """With `always_connect`, runs twice for a new socket: up to its verdict, and after the frame `connected`."""
-        if socket.phase not in CONNECTING:
+        if not await self._may_start() or socket.phase not in CONNECTING:
             return
         current.set(socket)
         refusal: Refusal | None
@@ -286,7 +292,7 @@ class Dispatcher:
             if not (socket.has_verdict or await self._load_environ(socket)):
                 # The client's next handshake gets the application's response.
                 refusal, should_return = {"message": "Connection rejected by server"}, True
-            elif self._begin_connect(socket):
+            elif await self._may_start() and self._begin_connect(socket):
                 refusal = await self._connect(socket)
             else:
                 return
@@ -398,8 +404,9 @@ class Dispatcher:
             send_refusal(self.outbox, socket.number, socket.sid, refusal, log)
 
     async def _handle(self, socket: Socket, event: str, args: list[Any], ack: int, number: int) -> None:
+        may_start = await self._may_start()
         self._unstarted_events.discard(number)
-        if socket.phase not in SERVED:
+        if not may_start or socket.phase not in SERVED:
             return self.events.fail(number, SOCKET_ENDED)
         if self._server.async_handlers and self._server.is_asyncio_based():
             inherit(socket.context)
@@ -452,7 +459,8 @@ class Dispatcher:
     async def _call_back(self, callback: Callable[..., object], args: list[Any]) -> None:
         current.set(None)
         try:
-            await self._bridge.runner.call(callback, *self._bridge.decode(args))
+            if await self._may_start():
+                await self._bridge.runner.call(callback, *self._bridge.decode(args))
         except Exception:
             log.exception("the callback of an emit failed")
 

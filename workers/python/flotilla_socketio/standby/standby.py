@@ -137,7 +137,7 @@ class Standby:
     def is_active(self) -> bool:
         """The result of the check for load balancers."""
         bridge = self._bridge
-        return bridge.is_linked and not bridge.has_ended and (not self._is_single or bridge.has_single_key)
+        return bridge.is_linked and not bridge.has_ended and (not self._is_single or self.answers_itself)
 
     @property
     def answers_itself(self) -> bool:
@@ -148,8 +148,7 @@ class Standby:
         if not self._is_single:
             return True
         # After a pause of the process, the lease has run out before the link has noticed.
-        has_lease = nodes.liveness is not None and time.monotonic() < nodes.liveness.lease_ends_at
-        return has_lease and self._bridge.has_single_key
+        return nodes.lease.is_valid(time.monotonic()) and self._bridge.has_single_key
 
     def is_local(self, method: str, path: str, headers: list[tuple[str, str]]) -> bool:
         """The names of `headers` are in lower case."""

@@ -11,7 +11,7 @@ Frame = (
     | tuple[Literal["welcome", "settings"], Json]
     | tuple[Literal["fenced", "moved", "stopping", "drained", "released"]]
     | tuple[Literal["lease"], int, bool | None, int | None]
-    | tuple[Literal["settled", "workers", "connected", "admitted"], int]
+    | tuple[Literal["settled", "workers", "connected", "admitted", "confirmed"], int]
     | tuple[Literal["request", "session"], int, Json]
     | tuple[Literal["namespace"], int, str, Any]
     | tuple[Literal["event"], int, list[Any], int, int]

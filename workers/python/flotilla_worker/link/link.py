@@ -438,7 +438,7 @@ class Link:
             unsent = self._writing.unsent_bytes
             seconds = liveness.poll_seconds(began, WATCH_INTERVAL)
             await asyncio.sleep(seconds)
-            if began >= liveness.lease_ends_at:
+            if began >= liveness.lease.ends_at:
                 # In uvloop, a timer that is overdue can run before the poll.
                 await asyncio.sleep(LEASE_SETTLE)
             self.core.look()

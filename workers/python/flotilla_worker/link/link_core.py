@@ -159,7 +159,8 @@ class LinkCore:
         self._ended_at = -math.inf
         nodes.placement = node.welcome.get("placement")
         nodes.takeover.note_link(node.welcome)
-        nodes.liveness = self.liveness
+        nodes.note_standing(node.welcome)
+        nodes.lease = self.liveness.lease
         self._outbox = Outbox(node.welcome["max_message_bytes"], wake, nodes.outbound, host.calling_job)
         nodes.packet_limits.note_welcome(node.welcome)
         self._outbox.packet_limits = nodes.packet_limits
@@ -184,6 +185,8 @@ class LinkCore:
         # Which of the frames `stopping`, `drained` and `released` have come.
         self._steps: set[str] = set()
         self._has_released = False
+        # The number of the last frame `confirm`.
+        self._confirmation = 0
         self._move = Move.NONE
         # Whether the last `move` was only for the preferred node.
         self.is_return = False
@@ -220,11 +223,20 @@ class LinkCore:
         A node that stops cannot wait for a backlog, so its requests do not wait for their turn.
         """
         ticket = None
+        lease = self.liveness.lease
+        last_tenure = self._nodes.takeover.last_tenure
+        if (question := lease.question) > self._confirmation:
+            self._confirmation = question
+            self._outbox.send("confirm", question)
         for frame in frames:
             if frame[0] == "settled":
                 self._outbound.acknowledge(frame[1])
             elif frame[0] == "fenced":
                 self._outbound.fence(True in frame[1:2])
+            elif frame[0] == "workers":
+                last_tenure.worker_count = frame[1]
+            elif frame[0] == "lease" and lease.is_valid(now := self._clock()):
+                last_tenure.note_lease(frame, now)
             elif frame[0] == "move" and self._move is Move.NONE and not self.is_leaving:
                 self._move = Move.DIALLING
                 ticket = frame[1]
@@ -338,6 +350,8 @@ class LinkCore:
         """The effects, `data` and `done` so far. The caller writes each message before it takes the next."""
         if not self.is_lingering:
             self._receiver.save_data()
+            if "takes_clients" in self._welcome and self._nodes.take_first_handler():
+                self._outbox.send("handlers")
         started = bisect.bisect_left(self._turn, self._host.started_jobs) if self._turn and not self.is_lingering else 0
         del self._turn[:started]
         if started:
@@ -418,7 +432,9 @@ class LinkCore:
         self._outbound.change_role("release")
         yield from self._ask("release", "released")
         takeover = self._nodes.takeover
-        if not self._host.is_stopping:
+        if self._host.is_stopping:
+            takeover.note_release()
+        else:
             self._outbound.change_role("reset")
         yield self._for_handlers(next(waits))
         if self._host.is_stopping and not takeover.is_awaited:
@@ -432,8 +448,8 @@ class LinkCore:
     @property
     def should_linger(self) -> bool:
         # With placement, the memory of a released worker is stale.
-        needs_link = not self._has_placement or self._nodes.takeover.is_awaited
-        return needs_link and self._host.is_exiting and "stopping" not in self._steps
+        sends_last_calls = not self._has_placement and self._host.is_exiting and "stopping" not in self._steps
+        return sends_last_calls or (self._nodes.takeover.is_awaited and self._host.is_stopping)
 
     def linger(self) -> None:
         """Called after the handover. From now on, `wake` must write at once, because the exit can come at any time."""
@@ -461,6 +477,8 @@ class LinkCore:
         """Called when the reader has stopped."""
         self._ended_at = self._clock()
         self.liveness.note_awake(self._ended_at)
+        self.liveness.lease.note_end_of_link()
+        self._nodes.takeover.last_tenure.note_end_of_link(self._ended_at)
         self._nodes.lost_link = None if "released" in self._steps else self._welcome["link"]
         self._receiver.events.note_end_of_link()
         self._receiver.end("released" in self._steps, self._host.is_stopping)

@@ -6,6 +6,7 @@ from typing import Any
 from ..settings import log
 from .death_check import DeathCheck
 from .frames import Frame
+from .lease import Lease
 
 # The next renewal can wait behind a large message. Its bytes may pause this long: the keys stay for a second more.
 TRANSFER_PAUSE = 0.75
@@ -28,12 +29,10 @@ class Liveness:
     """For the reader of a link. Times are by `time.monotonic`."""
 
     def __init__(self, welcome: dict[str, Any], now: float) -> None:
-        # Until then, the worker may keep its placement keys.
-        self.lease_ends_at = math.inf
+        self.lease = Lease()
         self.reads = 0
         # Counts the reads that have completed neither a message nor a ping.
         self.partial_reads = 0
-        self._is_released = False
         self._silent_seconds = 0.0
         # The value of `reads` at the start of the last probe.
         self._probed_after = -1
@@ -48,19 +47,21 @@ class Liveness:
         # After a move, the check of the previous node ends.
         self._death_check.is_needed = False
         self._death_check = DeathCheck(welcome)
+        self.lease.note_node(bool(welcome.get("confirms_leases")))
         self._heartbeat: float = welcome.get("heartbeat_ms", 0) / 1000
         self._timeout: float = welcome.get("timeout_ms", math.inf) / 1000
         self._doubt_after: float = welcome.get("silence_ms", math.inf) / 1000
 
     def note_frames(self, frames: list[Frame], now: float) -> None:
         for frame in frames:
-            if frame[0] == "lease" and not self._is_released:
-                self.lease_ends_at = now + frame[1] / 1000
+            if frame[0] == "lease":
+                self.lease.renew(frame[1] / 1000, now)
+            elif frame[0] == "confirmed":
+                self.lease.confirm(frame[1])
             elif frame[0] == "fenced":
                 self._death_check.fenced_at = now
             elif frame[0] == "released":
-                self._is_released = True
-                self.lease_ends_at = math.inf
+                self.lease.release()
 
     def note_read(self, is_partial: bool, now: float) -> bool:
         """Returns whether to send a pong in advance, because the node's pings wait behind its large message."""
@@ -69,7 +70,7 @@ class Liveness:
         if not is_partial:
             return False
         self.partial_reads += 1
-        self.lease_ends_at = max(self.lease_ends_at, now + TRANSFER_PAUSE)
+        self.lease.extend_to(max(self.lease.ends_at, now + TRANSFER_PAUSE), now)
         if now - self._pong_at < self._heartbeat:
             return False
         self._pong_at = now
@@ -77,12 +78,12 @@ class Liveness:
 
     def poll_seconds(self, now: float, longest: float) -> float:
         """How long the reader may wait for bytes before it calls `note_silence`."""
-        return min(max(self.lease_ends_at - now, LEASE_SETTLE), longest)
+        return min(max(self.lease.ends_at - now, LEASE_SETTLE), longest)
 
     def note_silence(self, began: float, seconds: float, has_written: bool = False) -> None:
         """Nothing has arrived in a wait that was planned for `seconds`. Raises `TimeoutError` if the link must end."""
         # After a pause of the process, bytes may wait. So only a later wait that finds nothing ends the lease.
-        if began >= self.lease_ends_at:
+        if began >= self.lease.ends_at:
             raise LeaseExpiredError
         # Adds the planned times and reads no clock, so that a pause does not look like a silent node.
         self._silent_seconds = 0 if has_written else self._silent_seconds + seconds

@@ -24,6 +24,13 @@ def program_name() -> str:
     return shortened(name.strip())
 
 
+def channel_name(manager: object) -> str:
+    """The channel of a message queue. Empty if it has none, or the user has said which workers belong together."""
+    is_named = "FLOTILLA_PROGRAM" in os.environ or os.environ.get("FLOTILLA_APPLICATION")
+    channel = getattr(manager, "channel", None)
+    return shortened(channel) if isinstance(channel, str) and not is_named else ""
+
+
 def shortened(name: str) -> str:
     encoded = name.encode(errors="replace")
     if len(encoded) <= MAX_BYTES:

@@ -1,7 +1,10 @@
 """The sockets of one link: passes the node's frames to handlers."""
 
+import asyncio
 import inspect
+import time
 from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
 from typing import Any
 
 from ..calls.confirmations import Confirmations
@@ -11,10 +14,10 @@ from ..calls.questions import Questions
 from ..calls.refusals import NodeWarning, send_refusal
 from ..link.connect_frame import Connect
 from ..link.frames import Frame
+from ..link.lease import Lease
 from ..link.link_core import Node
 from ..link.outbox import Outbox
 from ..link.payload import JSON_ERRORS, ack_frame, encode_args
-from ..process.other_applications import OtherApplications
 from ..settings import log
 from .failures import advice, should_retry
 from .life import HANDOVER, SERVED, Cause, Origin, Phase
@@ -36,6 +39,10 @@ class RefusedError(Exception):
         self.data = data
 
 
+async def wait_for_future(future: Future[None], seconds: float) -> None:
+    await asyncio.wait([asyncio.wrap_future(future)], timeout=seconds)
+
+
 class Dispatcher:
     reconnects = False
 
@@ -43,6 +50,7 @@ class Dispatcher:
         self,
         outbox: Outbox,
         node: Node,
+        lease: Lease,
         handlers: dict[str, dict[str, Handler]],
         spawn: Callable[[Coroutine[None, None, None]], None],
         on_end: Callable[[], None],
@@ -56,7 +64,10 @@ class Dispatcher:
         self.questions = Questions()
         self.parts = LinkParts(outbox, self.questions, confirmations, note_emit, bool(node.welcome.get("placement")))
         self._handlers = handlers
-        self._others = OtherApplications(lambda: [(name, event) for name in handlers for event in handlers[name]], log)
+        self._lease = lease
+        # Keeps the order of the handlers that wait for the lease.
+        self._lease_queue = asyncio.Lock()
+        self._lease_waits = 0
         self._spawn = spawn
         self._on_end = on_end
         self.has_let_go = False
@@ -91,8 +102,6 @@ class Dispatcher:
                     socket.connection["remote"] = socket.connection_number not in local
             case ["lease", *_] if self.outbox.outbound.is_muted:
                 self._confirmations.settle_all(None)
-            case ["workers" | "server_event", *_]:
-                self._others.receive(frame, self.outbox)
             case ["connect", *_]:
                 self._add(Connect.read(frame))
             case ["namespace", question, name, *_]:
@@ -153,6 +162,17 @@ class Dispatcher:
             case ["session", _, session, *_]:
                 socket.session_copy.report(session)
 
+    async def _may_start(self) -> bool:
+        """Without a lease, another worker may have this one's keys, so no handler but `disconnect` may start."""
+        if not self._lease_waits and self._lease.is_valid(time.monotonic()):
+            return True
+        self._lease_waits += 1
+        try:
+            async with self._lease_queue:
+                return await self._lease.until_valid(wait_for_future)
+        finally:
+            self._lease_waits -= 1
+
     async def _call(self, socket: Socket, event: str, args: list[Any]) -> object:
         handler = self._handlers[socket.namespace].get(event)
         self._touched.add(socket)
@@ -167,6 +187,8 @@ class Dispatcher:
 
     async def _handle(self, socket: Socket, event: str, args: list[Any], ack: int = 0, number: int = 0) -> None:
         """`number` is that of a client's event in `events`."""
+        if not await self._may_start() and event != "disconnect":
+            return self.events.fail(number, SOCKET_ENDED)
         self.events.enter(number)
         try:
             result = await self._call(socket, event, args)
@@ -184,6 +206,8 @@ class Dispatcher:
         self.events.finish(number)
 
     async def _admit(self, socket: Socket) -> None:
+        if not await self._may_start():
+            return
         try:
             if socket.namespace not in self._handlers:
                 raise RefusedError("Invalid namespace")

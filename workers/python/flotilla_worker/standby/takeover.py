@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from ..calls.outbound import Outbound
+from .last_tenure import LastTenure
 from .role import Role
 
 # The close code for a worker whose turn has come, but whose data is old.
@@ -20,15 +21,15 @@ OLD_DATA = 4410
 RESTART_CODE = 75
 # uvicorn and gunicorn do not start a process again that has ended with this code, and exit too.
 STARTUP_FAILURE = 3
-# The seconds in which waiting requests get their 503.
+# The seconds in which waiting requests are refused.
 LAST_RESPONSES = 0.15
 RESTART = (
     "this standby exits, because another worker has served since its start, so its data may be old. Its supervisor "
     "must start it again. If the application loads nothing at its start, set FLOTILLA_TAKEOVER=immediate"
 )
 NO_SHUTDOWN = (
-    "this worker stops without the application's shutdown code, because it is not the active worker, so its data may "
-    "be old"
+    "this worker stops without the application's shutdown code, because another worker may have served since its "
+    "start, so its data may be old"
 )
 
 
@@ -42,7 +43,8 @@ def start_of_process() -> float:
     with contextlib.suppress(OSError):
         # The 22nd field, which gVisor leaves at 0. The second field is a name in parentheses.
         if ticks := int(Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[19]):
-            return ticks / os.sysconf("SC_CLK_TCK")
+            # The field is rounded down, which would make a prompt restart look older than the exit before it.
+            return (ticks + 1) / os.sysconf("SC_CLK_TCK")
     return steady_seconds() - time.process_time()
 
 
@@ -61,13 +63,19 @@ def exit_at_once(code: int, cause: str, log: logging.Logger) -> NoReturn:
         os._exit(code)
 
 
+def expects_standbys() -> bool:
+    """Only a link tells the placement. Until then, the variables for standbys stand for "single"."""
+    return any(os.environ.get(name, "").strip() for name in ("FLOTILLA_STANDBY_EMITS", "FLOTILLA_TAKEOVER"))
+
+
 class Takeover:
     """Outlasts the links. Any thread may call it."""
 
     def __init__(self, is_immediate: bool, outbound: Outbound, log: logging.Logger) -> None:
-        # Only a link tells the placement. Until then, the variables for standbys stand for "single".
-        names = ("FLOTILLA_STANDBY_EMITS", "FLOTILLA_TAKEOVER")
-        self.expects_standbys = any(os.environ.get(name, "").strip() for name in names)
+        self.expects_standbys = expects_standbys()
+        self.last_tenure = LastTenure()
+        # Whether the node has confirmed the handover of this stopping worker, while the last tenure was its own.
+        self._has_left_as_holder = False
         self.is_restarting = False
         self._is_immediate = is_immediate
         self._log = log
@@ -76,20 +84,30 @@ class Takeover:
         self._outbound = outbound
 
     def hello(self) -> dict[str, int]:
-        return {} if self._is_immediate else {"age_ms": math.ceil((steady_seconds() - STARTED_AT) * 1000)}
+        return {} if self._is_immediate else {"age_ms": math.ceil(max(steady_seconds() - STARTED_AT, 0) * 1000)}
 
     def note_link(self, welcome: dict[str, Any]) -> None:
         self._kind = welcome.get("takeover")
+        self._has_left_as_holder = False
+
+    def note_release(self) -> None:
+        """A worker that has just linked again has the last tenure before a lease makes it active."""
+        self._has_left_as_holder = self.last_tenure.is_own
+
+    @property
+    def _has_left_as_active(self) -> bool:
+        return self._has_left_as_holder or self._outbound.role is Role.RELEASED
 
     @property
     def is_awaited(self) -> bool:
         """Whether the standbys wait for the end of this worker's link, and so for its shutdown code."""
-        return self._kind == "restart" and self._outbound.role is Role.RELEASED and not self._is_immediate
+        return self._kind == "restart" and self._has_left_as_active and not self._is_immediate
 
     @property
     def may_have_old_data(self) -> bool:
         is_guarded = self._kind == "restart" or (self._kind == "warn" and self._outbound.role is Role.STANDBY)
-        return is_guarded and self._outbound.role is not Role.RELEASED and not self._is_immediate
+        is_current = self._has_left_as_active or self.last_tenure.may_save(time.monotonic())
+        return is_guarded and not is_current and not self._is_immediate
 
     def exit_if_old(self) -> None:
         """Called after the handover of a process that will exit."""
@@ -98,6 +116,7 @@ class Takeover:
 
     def restart(self) -> None:
         self.is_restarting = True
+        self.last_tenure.is_own = False
         threading.Timer(LAST_RESPONSES, self._exit_for_restart).start()
 
     def _exit_for_restart(self) -> None:

@@ -1,27 +1,47 @@
-"""Like ../notes.js. KIND is "asgi", "wsgi" or "worker"."""
+"""Like ../notes.js. KIND is "asgi", "threading", "gevent" or "worker"."""
 
 import asyncio
 import atexit
 import json
 import os
+import sys
+import threading
 import time
 from pathlib import Path
 
 NOTES = Path(os.environ["NOTES"])
 notes = json.loads(NOTES.read_text())
-print("loaded")
+DRAFTS = Path(f"{NOTES}.drafts")
+drafts = json.loads(DRAFTS.read_text()) if DRAFTS.exists() else []
+shutdown_seconds = 1.5
+saving = threading.Lock()
+
+
+def write(file, values):
+    partial = Path(f"{file}.{os.getpid()}")
+    partial.write_text(json.dumps(values))
+    partial.replace(file)
 
 
 def save(note):
-    notes.append(note)
-    partial = NOTES.with_suffix(f".{os.getpid()}")
-    partial.write_text(json.dumps(notes))
-    partial.replace(NOTES)
+    with saving:
+        if json.loads(NOTES.read_text()) != notes:
+            print("overwrites newer notes")
+        notes.append(note)
+        write(NOTES, notes)
     return os.getpid()
 
 
+def add_draft(_sid, draft, ms):
+    global shutdown_seconds
+    drafts.append(draft)
+    shutdown_seconds = ms / 1000
+    return drafts
+
+
 def shut_down():
-    time.sleep(1.5)
+    time.sleep(shutdown_seconds)
+    write(DRAFTS, drafts)
     save(f"end of {os.getpid()}")
     print("shutdown code")
 
@@ -55,8 +75,15 @@ else:
         sio = socketio.AsyncServer(async_mode="asgi")
         app = socketio.ASGIApp(sio, asgi_page, on_shutdown=shut_down)
     else:
-        sio = socketio.Server(async_mode="threading")
+        sio = socketio.Server(async_mode=os.environ["KIND"])
         app = socketio.WSGIApp(sio, wsgi_page)
-        # With --preload, the parent would run this too.
-        os.register_at_fork(after_in_child=lambda: atexit.register(shut_down))
+        if "--preload" in sys.argv:
+            # The parent must not run this too.
+            os.register_at_fork(after_in_child=lambda: atexit.register(shut_down))
+        else:
+            atexit.register(shut_down)
     sio.on("add", lambda _sid, note: save(note))
+    sio.on("draft", add_draft)
+    print("loaded")
+    while os.environ.get("NEVER_LISTENS"):
+        time.sleep(1)
