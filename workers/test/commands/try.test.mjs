@@ -386,6 +386,7 @@ describe("the tests of an application", () => {
     const tests = start(t, folder, ["npm", "test"], { env: { ...env, ...ofDevelopment } });
     assert.equal(await within("the end of the tests", tests.ended, () => tests.output), 0, tests.output);
     assert.equal(countNodes(tests.output), 2);
+    assert.match(tests.output, /^Running tests, .*--test=false/m);
     assert.doesNotMatch(tests.output, /Warning|WARN|flotilla: /);
     await ask(client, "pid");
     assert.ok(fs.existsSync(join(folder, ".flotilla/addresses.json")));
@@ -432,6 +433,24 @@ describe("the end", { concurrency: 2 }, () => {
     trial.child.stdin.write("go\n");
     await trial.end();
     assert.match(trial.output, /saved/);
+  });
+
+  test("after one Ctrl-C, children that are detached or ignore SIGINT get SIGTERM", async (t) => {
+    const server = `process.on("SIGTERM", () => console.log("detached child saved") ?? process.exit());
+      setInterval(() => {}, 1000);
+      console.log("detached child up");`;
+    const script = `trap '' INT; trap 'echo deaf child saved; exit' TERM; echo deaf child up; sleep 1000 & wait`;
+    const launcher = `const { fork, spawn } = require("node:child_process");
+      fork("server.js", { detached: true });
+      spawn("sh", ["deaf.sh"], { stdio: "inherit" });`;
+    const folder = project({ "server.js": server, "deaf.sh": script, "launcher.js": launcher });
+    const trial = start(t, folder, ["node", "launcher.js"]);
+    await Promise.all([prints(trial, /detached child up/), prints(trial, /deaf child up/)]);
+    process.kill(-trial.pid, "SIGINT");
+    await trial.end();
+    assert.match(trial.output, /detached child saved/);
+    assert.match(trial.output, /deaf child saved/);
+    assert.doesNotMatch(trial.output, /killing the application/);
   });
 
   test("the application reads the terminal, and gets one Ctrl-C while the nodes still run", async (t) => {

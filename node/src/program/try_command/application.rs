@@ -22,6 +22,16 @@ const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the witness may take to exit after a signal to the process group.
 const WITNESS_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The processes to which the first signal was sent.
+#[derive(Clone, Copy, PartialEq)]
+enum Reach {
+    /// At most the command's own process.
+    Root,
+    /// The process group of `try`, as with the terminal's Ctrl-C.
+    Group,
+    Tree,
+}
+
 pub(super) struct Application {
     root: Child,
     tree: ProcessTree,
@@ -68,7 +78,11 @@ impl Application {
         let start = Instant::now();
         let limit = if signal == Some(Stop::Interrupt) { INTERRUPT_TIMEOUT } else { STOP_TIMEOUT };
         self.tree.update();
-        let have_all_a_signal = self.pass_on(signal).await;
+        let reach = self.pass_on(signal).await;
+        let has_missed_signal = |pid: u32| {
+            (reach == Reach::Group && !system::is_in_own_group(pid))
+                || (signal == Some(Stop::Interrupt) && system::ignores_interrupt(pid))
+        };
         let mut has_terminated = false;
         let mut is_slow = false;
         loop {
@@ -76,11 +90,12 @@ impl Application {
             let is_empty = self.tree.update().is_empty();
             match status {
                 Some(status) if is_empty => return Ok(status),
-                // A process that is already shutting down would take this for a second Ctrl-C.
-                Some(_) if !has_terminated && !have_all_a_signal => {
+                Some(_) if !has_terminated && reach == Reach::Root => {
                     has_terminated = true;
                     self.tree.send(Stop::Terminate);
                 }
+                // The others are already shutting down, and would take this for a second Ctrl-C.
+                Some(_) if is_slow => self.tree.terminate_orphans(has_missed_signal),
                 _ => {}
             }
             if !is_slow && start.elapsed() >= SAME_SIGNAL {
@@ -99,21 +114,22 @@ impl Application {
         }
     }
 
-    /// Returns whether the whole tree has received the signal.
-    async fn pass_on(&mut self, signal: Option<Stop>) -> bool {
-        let Some(signal) = signal else { return false };
+    async fn pass_on(&mut self, signal: Option<Stop>) -> Reach {
+        let Some(signal) = signal else { return Reach::Root };
         if let Some((witness, _)) = &mut self.witness
             && timeout(WITNESS_TIMEOUT, witness.wait()).await.is_ok()
         {
-            return true;
+            return Reach::Group;
         }
         if signal == Stop::Interrupt {
             // Like Ctrl-C. A shell that waits for its child would not pass this signal on.
             self.tree.send(signal);
-        } else if let Some(pid) = self.root.id() {
+            return Reach::Tree;
+        }
+        if let Some(pid) = self.root.id() {
             system::stop_process(pid, signal);
         }
-        signal == Stop::Interrupt
+        Reach::Root
     }
 
     async fn kill(&mut self) -> io::Result<ExitStatus> {

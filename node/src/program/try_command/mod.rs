@@ -92,6 +92,7 @@ pub(super) fn run(flags: TryFlags, read_settings: &ReadSettings<'_>) -> Result<i
     runtime.block_on(async {
         let mut signals = StopSignals::new()?;
         if flags.test.unwrap_or_else(|| test_commands::runs_tests(&flags.command)) {
+            report::announce_tests();
             let nodes = TestNodes::prepare(read_settings)?;
             return tokio::select! {
                 Err(failure) = nodes.serve() => Err(failure),

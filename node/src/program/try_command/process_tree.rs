@@ -34,12 +34,15 @@ pub(super) struct ProcessTree {
     is_open: bool,
     /// Processes that belong to the tree even without the mark.
     known: BTreeSet<u32>,
+    /// Processes that [`Self::terminate_orphans`] has signalled.
+    terminated: BTreeSet<u32>,
 }
 
 impl ProcessTree {
     fn new(id: &str, root: Option<u32>) -> Self {
         // It differs from the guard's argument, which macOS lists together with the environment.
-        Self { mark: format!("trial-{id}"), is_open: true, known: root.into_iter().collect() }
+        let mark = format!("trial-{id}");
+        Self { mark, is_open: true, known: root.into_iter().collect(), terminated: BTreeSet::new() }
     }
 
     /// Starts `command` as the root of a tree. A guard stops the tree when the returned pipe closes.
@@ -83,9 +86,23 @@ impl ProcessTree {
         self.known = self.select(&all);
         self.is_open = false;
         for process in all.iter().filter(|it| self.known.contains(&it.pid)) {
-            // At any other signal, a new daemon of pm2 would overwrite the list of `pm2 save`.
-            let is_pm2 = process.is_detached && process.title.starts_with("PM2");
-            system::stop_process(process.pid, if is_pm2 { Stop::Kill } else { stop });
+            send_to(process, stop);
+        }
+    }
+
+    /// Sends one SIGTERM to each process that has missed the first signal and has lost its parent.
+    /// A parent that still runs may need its children for its own shutdown. Closes the tree, as
+    /// [`Self::send`] does.
+    pub(super) fn terminate_orphans(&mut self, has_missed_signal: impl Fn(u32) -> bool) {
+        let all = system::list_processes(&self.mark);
+        self.known = self.select(&all);
+        self.is_open = false;
+        for process in &all {
+            let is_orphan =
+                self.known.contains(&process.pid) && !self.known.contains(&process.parent);
+            if is_orphan && has_missed_signal(process.pid) && self.terminated.insert(process.pid) {
+                send_to(process, Stop::Terminate);
+            }
         }
     }
 
@@ -102,6 +119,12 @@ impl ProcessTree {
         let belongs = |it: &&ProcessEntry| !it.is_detached || is_known(it) || is_runtime(it);
         all.iter().filter(|it| found.contains(&it.pid)).filter(belongs).map(|it| it.pid).collect()
     }
+}
+
+fn send_to(process: &ProcessEntry, stop: Stop) {
+    // At any other signal, a new daemon of pm2 would overwrite the list of `pm2 save`.
+    let is_pm2 = process.is_detached && process.title.starts_with("PM2");
+    system::stop_process(process.pid, if is_pm2 { Stop::Kill } else { stop });
 }
 
 fn is_runtime(process: &ProcessEntry) -> bool {

@@ -50,6 +50,13 @@ pub(super) fn say(text: &str) {
     let _ = writeln!(io::stdout(), "{text}");
 }
 
+/// Uses standard error, because another program may parse the test runner's output.
+pub(super) fn announce_tests() {
+    let text = "Running tests, with one node per test process. For a server, pass --test=false.";
+    // The tests can run without a reader.
+    let _ = writeln!(io::stderr(), "{text}");
+}
+
 pub(super) fn warn(text: &str) {
     // If this fails, there is no other place for the warning.
     let _ = io::stderr().write_all(format!("\nflotilla: {text}\n").as_bytes());

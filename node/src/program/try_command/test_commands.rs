@@ -5,14 +5,46 @@ use std::path::Path;
 
 const RUNNERS: [&str; 5] = ["jest", "vitest", "mocha", "pytest", "unittest"];
 
-/// Whether the command names a test runner, or a script or subcommand `test`.
+/// After these programs, `test` names a script or a subcommand. After others, it can be a module or
+/// an argument of a server, as in `uvicorn test:app`. `manage` is Django's `manage.py`.
+const TASK_RUNNERS: &[&str] = &[
+    "npm",
+    "pnpm",
+    "yarn",
+    "bun",
+    "deno",
+    "turbo",
+    "nx",
+    "lerna",
+    "uv",
+    "poetry",
+    "pipenv",
+    "pdm",
+    "hatch",
+    "poe",
+    "make",
+    "just",
+    "task",
+    "manage",
+    "django-admin",
+];
+
+/// Whether the command names a test runner, or a task `test` of a task runner.
 pub(super) fn runs_tests(command: &[OsString]) -> bool {
     let words = Vec::from_iter(command.iter().map(|word| word.to_str().unwrap_or_default()));
-    // Options after these words belong to the application, as in `npm start -- --mode test`.
-    let mut leading = words.iter().take_while(|word| !word.starts_with('-'));
-    leading.any(|word| *word == "test" || word.starts_with("test:"))
+    (0..words.len()).any(|start| is_test_task(&words[start..]))
         || words.iter().any(|word| RUNNERS.contains(&program_name(word)))
         || has_test_flag_of_node(&words)
+}
+
+fn is_test_task(words: &[&str]) -> bool {
+    let ([program, "run" | "run-script" | "task", task, ..]
+    | [program, "workspace", _, task, ..]
+    | [program, task, ..]) = words
+    else {
+        return false;
+    };
+    TASK_RUNNERS.contains(&program_name(program)) && (*task == "test" || task.starts_with("test:"))
 }
 
 fn program_name(word: &str) -> &str {
@@ -45,6 +77,8 @@ mod tests {
         for command in [
             "npm test",
             "npm run test:e2e -- --bail",
+            "yarn workspace api test",
+            "make test",
             "npx jest",
             "node_modules/.bin/vitest run",
             "node --import tsx --test",
@@ -64,6 +98,10 @@ mod tests {
             "node server.js --test",
             "node --env-file=.env server.js --test",
             "node test.js",
+            "node server.js test",
+            "npm start test",
+            "uvicorn test:app",
+            "uv run gunicorn test:app",
             "uvicorn main:app --env-file test",
         ] {
             assert!(!is_recognised(command), "{command}");

@@ -6,7 +6,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::ExitStatus;
 
-use rustix::process::{Pid, Signal, getpgrp, getsid, kill_process};
+use rustix::process::{Pid, Signal, getpgid, getpgrp, getsid, kill_process};
 use tokio::process::Command;
 
 use super::{ProcessEntry, Stop};
@@ -49,6 +49,21 @@ pub(crate) fn stop_process(pid: u32, stop: Stop) {
     };
     // The process may have ended already.
     let _ = to_pid(pid).map(|pid| kill_process(pid, signal));
+}
+
+/// Whether a signal to the group of this process, such as Ctrl-C, also goes to `pid`.
+pub(crate) fn is_in_own_group(pid: u32) -> bool {
+    to_pid(pid).is_some_and(|pid| getpgid(Some(pid)).is_ok_and(|group| group == getpgrp()))
+}
+
+/// Whether the process ignores SIGINT, as the background jobs of a shell script do. Only Linux
+/// reports this, so it is false on macOS.
+pub(crate) fn ignores_interrupt(pid: u32) -> bool {
+    const SIGINT_BIT: u64 = 0b10;
+    let bytes = fs::read(format!("/proc/{pid}/status")).unwrap_or_default();
+    let status = String::from_utf8_lossy(&bytes);
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap_or_default();
+    u64::from_str_radix(mask.trim(), 16).is_ok_and(|ignored| ignored & SIGINT_BIT != 0)
 }
 
 /// Lists the running processes. `mark` has no spaces.

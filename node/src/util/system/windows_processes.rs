@@ -34,6 +34,14 @@ pub(crate) fn stop_process(pid: u32, stop: Stop) {
     }
 }
 
+pub(crate) fn is_in_own_group(_pid: u32) -> bool {
+    true
+}
+
+pub(crate) fn ignores_interrupt(_pid: u32) -> bool {
+    false
+}
+
 /// Rust's standard library does not offer this.
 pub(crate) fn list_processes(_mark: &str) -> Vec<ProcessEntry> {
     Vec::new()
