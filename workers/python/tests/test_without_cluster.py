@@ -2,6 +2,8 @@
 
 import asyncio
 import socket
+import threading
+import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -9,6 +11,7 @@ from typing import Any
 import flask
 import pytest
 import uvicorn
+from werkzeug.serving import make_server
 
 import flotilla_socketio
 from flotilla_socketio.calls import local_servers
@@ -78,3 +81,25 @@ def test_server_counts_as_listening_only_while_its_web_server_runs() -> None:
         await assert_calls_fail()
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize("is_mounted", [False, True])
+def test_web_service_must_mount_the_server_that_it_imports(is_mounted: bool) -> None:
+    service = flask.Flask("service")
+    sio = SocketIO(service if is_mounted else flask.Flask("chat"), async_mode="threading")
+    sio.on("connect")(lambda: None)
+    service.add_url_rule("/", "notify", lambda: sio.emit("news") or "")
+    web_server = make_server("127.0.0.1", 0, service)
+    thread = threading.Thread(target=web_server.serve_forever, args=(0.01,))
+    thread.start()
+    try:
+        with urllib.request.urlopen(f"http://127.0.0.1:{web_server.port}/") as response:
+            assert response.status == 200
+        if is_mounted:
+            assert Emitter().emit("news", count=True) == 0
+        else:
+            with pytest.raises(ConfigurationError, match="Set FLOTILLA_PUSH_URL"):
+                Emitter().emit("news")
+    finally:
+        web_server.shutdown()
+        thread.join()

@@ -84,6 +84,16 @@ test("a server that has not started", async (t) => {
     assert.deepEqual([reports, exit, output], [FIVE, 0, ""]);
   });
 
+  await t.test("does not repeat the calls of an emitter at process.exit(0) after its own were confirmed", async (t) => {
+    const code = `io.to("staff").emit("report", "server");
+      io.close().then(() => {
+        new (require(${JSON.stringify(path("node/emitter.js"))}).Emitter)().to("staff").emit("report", "emitter");
+        process.exit(0);
+      });`;
+    const { reports, exit, output } = await run(t, code);
+    assert.deepEqual([reports, exit, output], [["server", "emitter"], 0, ""]);
+  });
+
   const overloaded = await listen(t, (_request, response) =>
     response.writeHead(503, { "retry-after": "600" }).end('{"error":{"code":"NoQuorum","happened":"no"}}'),
   );

@@ -6,6 +6,7 @@ import { Server } from "@flotilla/socket.io";
 import { createAdapter } from "@socket.io/redis-adapter";
 import { Emitter } from "@socket.io/redis-emitter";
 import Redis from "ioredis";
+import { ClusterAdapterWithHeartbeat, MessageType } from "socket.io-adapter";
 import { ask, connect, next } from "../lib/clients.mjs";
 import { startCluster, until, untilWorkers, within } from "../lib/cluster.mjs";
 import { portReserver } from "../lib/ports.mjs";
@@ -169,4 +170,46 @@ test("a test without Redis can close its server and its Redis clients", async (t
   await io.close();
   await within("the end of the subscriber", subscriber.quit());
   assert.deepEqual([publisher.status, warnings.length], ["wait", 1]);
+});
+
+test("an application can close its server and its Redis clients after Redis has failed", async (t) => {
+  printedWarnings(t);
+  const [node, redis] = await Promise.all([scriptedNode(t), startRedis(t)]);
+  const publisher = redisClient(t, redis.url);
+  const subscriber = publisher.duplicate({ maxRetriesPerRequest: null });
+  t.after(() => subscriber.disconnect());
+  const flotilla = { url: node.workersUrl, drainTimeout: 0 };
+  const io = new Server({ adapter: createAdapter(publisher, subscriber), flotilla });
+  await Promise.all([node.link(), io.start()]);
+  await until("the subscription", async () => (await publisher.pubsub("NUMPAT")) === 1);
+  await redis.stop("SIGKILL");
+  await until("the lost connection", () => subscriber.status !== "ready");
+  await io.close();
+  await within("the end of the subscriber", subscriber.quit());
+});
+
+test("an adapter with heartbeats publishes nothing, so old servers do not count the worker", async (t) => {
+  printedWarnings(t);
+  const published = [];
+  const adapters = [];
+  class HeartbeatAdapter extends ClusterAdapterWithHeartbeat {
+    constructor(namespace) {
+      super(namespace, {});
+      adapters.push(this);
+    }
+    async doPublish(message) {
+      published.push(message);
+    }
+    async doPublishResponse(_requester, response) {
+      published.push(response);
+    }
+  }
+  const node = await scriptedNode(t);
+  const io = new Server({ adapter: HeartbeatAdapter, flotilla: { url: node.workersUrl, drainTimeout: 0 } });
+  await Promise.all([node.link(), io.start()]);
+  const data = { requestId: "1", opts: { rooms: [], except: [] } };
+  for (const type of [MessageType.INITIAL_HEARTBEAT, MessageType.FETCH_SOCKETS])
+    adapters.at(-1).onMessage({ uid: "old", nsp: "/", type, data });
+  await io.close();
+  assert.deepEqual(published, []);
 });

@@ -41,6 +41,10 @@ function guard(client) {
   const waiting = new Map();
   /** @type {Set<unknown>} */
   const channels = new Set();
+  /** @type {(() => void)[]} ioredis restores its subscriptions when it reconnects, so these must run afterwards */
+  const lateUnsubscribes = [];
+  // In the offline queue of ioredis, a command would delay the application's `quit()`, and could fail the ready check.
+  const isOffline = () => client.status && client.status !== "ready";
 
   /** @type {(name: string, args: unknown[]) => Promise<void>} */
   async function subscribe(name, args) {
@@ -49,8 +53,7 @@ function guard(client) {
     for (const channel of names) channels.add(channel);
     const retry = () => waiting.set(String(names), () => subscribe(name, args));
     try {
-      // In the offline queue of ioredis, a command would delay the application's `quit()`, and could fail the ready check.
-      if (client.status && client.status !== "ready") {
+      if (isOffline()) {
         retry();
         if (client.status === "wait") await client.connect();
       } else await client[name](...args);
@@ -65,11 +68,13 @@ function guard(client) {
     const known = [args[0]].flat().filter((channel) => channels.delete(channel));
     if (known.length === 0 || waiting.delete(String(known))) return;
     // The application may have closed the client already.
-    await Promise.try(() => client[name](...args)).catch(() => {});
+    const send = () => Promise.try(() => client[name](...args)).catch(() => {});
+    if (isOffline()) lateUnsubscribes.push(send);
+    else await send();
   }
 
   client.on("ready", () => {
-    const attempts = [...waiting.values()];
+    const attempts = [...lateUnsubscribes.splice(0), ...waiting.values()];
     waiting.clear();
     for (const attempt of attempts) attempt();
   });
@@ -115,6 +120,15 @@ function guardClients(adapter) {
   intercept("friendlyErrorHandler", () => () => {});
 }
 
+/**
+ * Servers whose adapter has heartbeats count each sender of a message, and then wait for its answers to their queries.
+ * @param {any} adapter whose constructor has just begun
+ */
+function muteHeartbeatAdapter(adapter) {
+  if (!adapter.scheduleHeartbeat) return;
+  for (const name of ["publish", "publishAndReturnOffset", "publishResponse"]) adapter[name] = async () => {};
+}
+
 /** The Streams adapter keeps its subscriber private. It subscribes only for queries, and a moment after its constructor. */
 function guardStreamsAdapters() {
   for (const [file, module] of Object.entries(require.cache ?? {})) {
@@ -141,7 +155,10 @@ function createSubscriber(OldAdapter, namespace) {
   const emitters = EventEmitter;
   const { init } = emitters;
   emitters.init = function (/** @type {unknown[]} */ ...args) {
-    if (this.broadcast) guardClients(this);
+    if (this.broadcast) {
+      guardClients(this);
+      muteHeartbeatAdapter(this);
+    }
     return init.apply(this, args);
   };
   try {

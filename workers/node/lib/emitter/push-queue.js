@@ -143,8 +143,10 @@ class PushQueue {
 
   /** For an `exit` listener. Sends the open calls of all queues, and returns what this one could not confirm. */
   finishAtExit() {
-    if (!this.#lossAtExit) {
-      const backlogs = new Map(busyQueues.values().map((queue) => [queue, queue.#backlog()]));
+    if (busyQueues.has(this) && !this.#lossAtExit) {
+      // A queue stays busy after its calls were sent here, and a second attempt would use new keys.
+      const unfinished = busyQueues.values().filter((queue) => !queue.#lossAtExit);
+      const backlogs = new Map(unfinished.map((queue) => [queue, queue.#backlog()]));
       const results = sendAtExit([...backlogs.values()]);
       backlogs.keys().forEach((queue, index) => {
         const { confirmed, failure } = results[index];

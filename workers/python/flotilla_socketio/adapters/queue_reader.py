@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 
 RETRY_SECONDS = 2
 REPLACED_QUEUE = (
-    "the cluster replaces the message queue, so this worker only receives emits from it, and publishes nothing. If "
-    "other servers on that queue still have clients, set FLOTILLA_ADAPTER=keep"
+    "the cluster replaces the message queue, so this worker only receives emits from it, and does not publish its "
+    "own. If other servers on that queue still have clients, set FLOTILLA_ADAPTER=keep"
 )
 UNREACHABLE = (
     "the message queue cannot be read (%s), so emits that other services publish there do not reach clients until "

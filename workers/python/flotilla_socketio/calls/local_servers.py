@@ -34,20 +34,20 @@ servers = WeakKeyDictionary[Any, dict[str, str]]()
 
 
 def is_listening(server: Any) -> bool:
-    """False in a job that only imports the application, even if it has a port for its metrics."""
+    """False in a job or a web service that only imports the application, even if it has a port of its own."""
     if server.bridge or server._emitter:
         return False
     # A test client needs no port.
     if any(None in rooms for rooms in [*server.manager.rooms.values()]):
         return True
-    return bool(listeners.open_listeners()) and (server.manager_initialized or has_web_server())
+    return bool(listeners.open_listeners()) and (server.manager_initialized or is_mounted(server))
 
 
-def has_web_server() -> bool:
-    modules = set(map(web_servers.module_of, all_frames()))
-    if any(web_servers.DEDICATED.match(name) or web_servers.GENERAL.match(name) for name in modules):
-        return True
-    return any(kind.__module__ in SERVER_MODULES for kind in set(map(type, gc.get_objects())))
+def is_mounted(server: Any) -> bool:
+    """Whether a web server of this process serves the path of `server`."""
+    roots = web_servers.variables(it for it in all_frames() if web_servers.HOLDING.match(web_servers.module_of(it)))
+    roots += [item for item in gc.get_objects() if type(item).__module__ in SERVER_MODULES]
+    return web_servers.holds_path(roots, False, server)
 
 
 def sockets_in(server: Any, namespace: str, names: list[str] | None) -> dict[str, str]:

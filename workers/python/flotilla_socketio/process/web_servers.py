@@ -115,32 +115,34 @@ def held_wsgi_apps() -> list[object]:
     return [item for item in seen.values() if issubclass(type(item), engineio.WSGIApp)]
 
 
-def holds_path(roots: Iterable[object], is_web_server: bool) -> bool:
+def holds_path(roots: Iterable[object], is_web_server: bool, only: Any = None) -> bool:
+    """Looks for the path of the server `only`, or by default for that of any server with a cluster."""
     queue, seen = deque(roots), dict[int, object]()
     is_server_enough = is_web_server and process.has_handlers()
     while queue and len(seen) < MAX_OBJECTS:
         if id(item := queue.popleft()) not in seen and gc.is_tracked(item):
-            if serves_path(item) or (is_server_enough and is_server(item)):
+            if serves_path(item, only) or (is_server_enough and is_server(item, only)):
                 return True
             seen[id(item)] = item
-            queue.extend(referents(item, is_web_server))
+            queue.extend(referents(item, is_web_server, only))
     return bool(queue) and is_server_enough
 
 
-def is_server(item: object) -> bool:
-    return any(item is server or item is server.eio for server in process.servers)
+def is_server(item: object, only: Any = None) -> bool:
+    return any(item is server or item is server.eio for server in (process.servers if only is None else [only]))
 
 
-def serves_path(item: Any) -> bool:
+def serves_path(item: Any, only: Any = None) -> bool:
     """Finds `WSGIApp`, `ASGIApp`, the route of `attach`, and a function that passes requests on, as for Tornado."""
     if type(item) is MethodType:
-        return is_server(item.__self__) and item.__name__ in ("handle_request", "_pass_on")
+        return is_server(item.__self__, only) and item.__name__ in ("handle_request", "_pass_on")
     if type(item) is FunctionType:
-        return "handle_request" in item.__code__.co_names and any(map(is_server, referents(item, True)))
-    return issubclass(type(item), engineio.WSGIApp | engineio.ASGIApp) and any(map(is_server, vars(item).values()))
+        return "handle_request" in item.__code__.co_names and any(is_server(it, only) for it in referents(item, True))
+    is_app = issubclass(type(item), engineio.WSGIApp | engineio.ASGIApp)
+    return is_app and any(is_server(it, only) for it in vars(item).values())
 
 
-def referents(item: Any, is_web_server: bool) -> Iterator[object]:
+def referents(item: Any, is_web_server: bool, only: Any = None) -> Iterator[object]:
     if type(item) is FunctionType:
         yield from gc.get_referents(*item.__closure__ or ())
         # Middleware for WSGI or ASGI has several parameters. Other functions only read the application's state.
@@ -149,7 +151,7 @@ def referents(item: Any, is_web_server: bool) -> Iterator[object]:
     elif issubclass(type(item), type):
         # The handler for Tornado is a class that encloses the server.
         methods = (method for base in item.__mro__ for method in [*vars(base).values()])
-        yield from (method for method in methods if type(method) is FunctionType and serves_path(method))
+        yield from (method for method in methods if type(method) is FunctionType and serves_path(method, only))
     elif issubclass(type(item), engineio.WSGIApp | engineio.ASGIApp) or not is_opaque(type(item)):
         yield from gc.get_referents(item)
 
