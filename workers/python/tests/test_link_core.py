@@ -14,11 +14,15 @@ class Link:
     def __init__(self):
         self.now = 100.0
         self.receiver = Mock()
-        host = Mock(is_stopping=False, submitted_jobs=0, open_receiver=lambda _node, _outbox: self.receiver)
+        host = Mock(is_stopping=False, submitted_jobs=0, open_receiver=self.open_receiver)
         node = Node("ws://a:6001/v1/workers", "127.0.0.1", {"max_message_bytes": 2**20, "settled": 0})
         self.core = LinkCore(
             host, Mock(outbound=Outbound(True, Mock())), node, wake=lambda: None, clock=lambda: self.now
         )
+
+    def open_receiver(self, _node, outbox):
+        self.outbox = outbox
+        return self.receiver
 
     def run_turn(self, handler_seconds=0.0):
         """Returns the number of frames in the turn."""
@@ -101,3 +105,9 @@ def test_move_after_a_failed_return_may_go_to_any_node(link):
     link.core.stay()
     assert link.core.receive([["move", "second"]]) == "second"
     assert not link.core.is_return
+
+
+def test_move_applies_the_recovery_window_of_the_new_node(link):
+    welcome = {"max_message_bytes": 2**20, "arrival": "1", "recovery_window_ms": 5000}
+    link.core.switch(Node("ws://b:6001/v1/workers", "127.0.0.1", welcome))
+    assert link.outbox.recovery_seconds == 5

@@ -3,15 +3,19 @@
 import json
 import os
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context
 
 import pytest
 
+from flotilla_socketio.sockets.socket import Socket, current
+from flotilla_worker.calls.handler_runs import Run, run_context
 from flotilla_worker.calls.outbound import Outbound
 from flotilla_worker.data.session import filtered
 from flotilla_worker.link.connect_frame import Connect
 from flotilla_worker.link.outbox import Outbox
 from flotilla_worker.link.payload import DIRECT, emit_frame, encode_args, encode_frame
 from flotilla_worker.settings import log
+from flotilla_worker.sockets.life import Cause, Life, Origin
 
 MIB = "x" * 2**20
 
@@ -127,3 +131,29 @@ def test_forked_child_is_another_process_without_calls(process, monkeypatch, cap
     process.relink(settled=0)
     assert process.hello["process"] != parent
     assert (process.hello["link"], process.hello["sent"], process.take(), caplog.text) == (1, 0, [], "")
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_write_on_a_closed_link_is_resent_unless_its_socket_has_ended_for_good(process, has_ended):
+    life = Life(socket(process), Origin.UNSERVED, is_placed=False)
+    process.outbox.close()
+    if has_ended:
+        life.end(Cause.LINK_LOST)
+    process.outbox.write(life.ref.frame("set_session", {"role": "guest"}, []))
+    process.link(settled=0)
+    assert process.take_kinds() == ([] if has_ended else [1, "set_session"])
+
+
+def test_repeated_handler_drops_only_the_session_writes_of_its_own_socket(process):
+    connect = Connect.read(["connect", 7, 1, "sid7", "/", 1, {}, {"id": "c1"}, [], {}, {}, {}])
+    own, other = (Socket(process.outbox, connect, frozenset(["role"]), [], False, False) for _ in range(2))
+    own.session["role"], other.session["role"] = "own", "other"
+
+    def flush():
+        run_context.set(Run(False, 0, is_running=True, is_repeated=True))
+        current.set(own)
+        own.share_session()
+        other.share_session()
+
+    Context().run(flush)
+    assert process.take() == [1, ["set_session", 7, {"role": "other"}, []]]

@@ -1,6 +1,8 @@
 """Runs the transcripts against `Outbound`. `workers/test/link/transcripts.test.mjs` describes their format."""
 
 import json
+import math
+import time
 from pathlib import Path
 
 import pytest
@@ -10,9 +12,17 @@ from flotilla_worker.calls.outbound import Outbound
 from flotilla_worker.link import payload
 from flotilla_worker.link.outbox import Outbox
 from flotilla_worker.settings import log
+from flotilla_worker.sockets.life import Cause, Life, Origin
 
 TRANSCRIPTS = json.loads((Path(__file__).parents[2] / "test/link/transcripts.json").read_text())
-CALLS = {"emit": "effect", "send": "effect", "join": "effect", "leave": "removal", "sockets_leave": "removal"}
+CALLS = {
+    "emit": "effect",
+    "send": "effect",
+    "join": "effect",
+    "leave": "removal",
+    "sockets_leave": "removal",
+    "disconnect": "removal",
+}
 
 
 def assert_contain(texts, parts):
@@ -50,6 +60,18 @@ class Player:
         run_context.set(self.runs.get(step.get("run")))
         self.outbound.send(payload.Payload(text, (), kind, self.sockets.get(number)), step.get("immediate", False))
 
+    def state(self, effect, cause, step):
+        """Ends a recoverable socket, and returns its state for an effect."""
+        ref = payload.SocketRef(self.link, 1, ("/", "s1", "claim"), True, False, has_recovery=True)
+        life = Life(ref, Origin.NEW, is_placed=False)
+        life.open()
+        life.is_in_connection_handler = step.get("interrupted", False)
+        life.running_handlers += ["work"] * step.get("busy", False)
+        life.end(Cause[cause])
+        life.finish()
+        self.outbound.overdue_at = time.monotonic() + 600 if step.get("stopping") else math.inf
+        return life.state(effect)
+
     def play(self, step):
         outbound = self.outbound
         match next(iter(step.items())):
@@ -80,6 +102,8 @@ class Player:
                 outbound.change_role(event)
             case "losses", parts:
                 assert_contain(outbound.losses(), parts)
+            case "state", [effect, cause, state]:
+                assert self.state(effect, cause, step) == state, step
             case "decide", [*facts, decision]:
                 assert outbound.decide(*facts) == decision, facts
             case _:

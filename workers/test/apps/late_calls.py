@@ -1,4 +1,4 @@
-"""The counterpart of late-calls.js. MODE is "worker", or an `async_mode` of python-socketio."""
+"""The counterpart of late-calls.js. MODE is "worker", "flask", or an `async_mode` of python-socketio."""
 
 import os
 
@@ -87,6 +87,7 @@ async def run_async_server():
     @sio.event
     async def disconnect(sid, _reason):
         await sio.leave_room(sid, "lobby")
+        (await sio.get_session(sid))["role"] = "offline"
         say("ended")
 
     await sio.start()
@@ -119,7 +120,45 @@ def run_server():
         time.sleep(0.01)
 
 
-if MODE in ("threading", "gevent"):
+def run_flask():
+    from flask import Flask, request, session
+
+    from flotilla_socketio.flask import SocketIO, emit, join_room, leave_room, rooms
+
+    socketio = SocketIO(Flask(__name__), async_mode="threading")
+    socketio.on_event("rooms", lambda: [room for room in rooms() if room != request.sid])
+
+    @socketio.on("work")
+    def begin(calls):
+        for room in ("paid", "lobby"):
+            join_room(room)
+        emit("began")
+        actions = actions_of(socketio.server, request.sid) | {
+            "emit": lambda text: emit("said", text),
+            "join": join_room,
+            "leave": leave_room,
+            "session": lambda role: session.update(role=role),
+        }
+        say("waiting")
+        while not signals:
+            socketio.sleep(0.01)
+        for name, argument in calls:
+            actions[name](argument)
+        say("called")
+
+    @socketio.on("disconnect")
+    def disconnect(_reason):
+        leave_room("lobby")
+        say("ended")
+
+    socketio.server.start()
+    while True:
+        time.sleep(0.01)
+
+
+if MODE == "flask":
+    run_flask()
+elif MODE in ("threading", "gevent"):
     run_server()
 else:
     asyncio.run(run_worker() if MODE == "worker" else run_async_server())

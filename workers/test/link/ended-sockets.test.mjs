@@ -27,11 +27,17 @@ const CASES = {
   "a node of 0.2.0 gets no name": [{}, RECOVERY, "transport close", false],
 };
 
+/** The filter makes python-socketio look for changes of the session. */
+const NO_WRITE = [
+  "the session changes of a disconnect handler are not sent later",
+  [NAMES, RECOVERY, "transport close", false, [["role", "last"]]],
+];
+
 // python-socketio has only a sid, so its other calls select the socket as they would select one of another worker.
 for (const [MODE, kinds] of Object.entries({ node: ALL, worker: ALL, asgi: ["set_session"] })) {
-  for (const [name, [welcome, login, reason, isReached]] of Object.entries(CASES)) {
-    // Without a socket that can recover, `save_session` raises an error, as in python-socketio.
-    if (MODE === "asgi" && !isReached) continue;
+  // Without a socket that can recover, `save_session` raises an error, as in python-socketio.
+  const cases = MODE === "asgi" ? [Object.entries(CASES)[0], NO_WRITE] : Object.entries(CASES);
+  for (const [name, [welcome, login, reason, isReached, calls = CALLS]] of cases) {
     test(`${MODE}: ${name}`, async (t) => {
       const [cluster, node] = [new Cluster(), await scriptedNode(t)];
       t.after(() => cluster.stop());
@@ -43,7 +49,7 @@ for (const [MODE, kinds] of Object.entries({ node: ALL, worker: ALL, asgi: ["set
       });
       const link = await node.link({ max_data_bytes: 1000, ...welcome }, connectFrame(1, { login }));
       await link.take("accept");
-      link.send(["event", 1, ["work", CALLS], 0, 0]);
+      link.send(["event", 1, ["work", calls], 0, 0]);
       await until("the handler", () => JSON.stringify(link.frames).includes("began"));
       link.send(["disconnected", 1, reason]);
       await worker.until("the end", () => worker.output.includes("ended\n"));

@@ -65,7 +65,7 @@ test("the calls for a socket in the middleware get no number, except for removal
   socket.join("deck");
   socket.leave("deck");
   io.emit("late");
-  assert.deepEqual(await numbered(link), ["1 late"]);
+  assert.deepEqual(await numbered(link), ["1 leave", "2 late"]);
 });
 
 for (const [handover, expected] of [
@@ -141,7 +141,26 @@ test("a held event uses the name of its socket if the node has reported the end 
   await sync(link);
   link.send(["answered", ask, true]);
   await link.take("leave");
-  assert.deepEqual(link.calls.at(-1), [2, ["leave", ["/", "s1", "7.1"], ["deck"]]]);
+  assert.deepEqual(link.calls, [
+    [1, ["done", 3]],
+    [2, ["leave", ["/", "s1", "7.1"], ["deck"]]],
+  ]);
+});
+
+test("a connection handler that a broken link interrupts can only remove its socket", async (t) => {
+  const { io, link, relink } = await scriptedServer(t, { socket_names: true });
+  const socket = await new Promise((resolve) => {
+    io.on("connection", (socket) => new Promise(() => resolve(socket)));
+    link.send(connectFrame(1));
+  });
+  t.mock.method(process, "emitWarning", () => {});
+  socket.conn.link.fail({ reason: "it broke" });
+  const next = await relink();
+  await sync(next);
+  socket.emit("greeting");
+  socket.join("deck");
+  socket.leave("paid");
+  assert.deepEqual(await numbered(next), ["1 leave"]);
 });
 
 test("a new link gets the unsettled calls with their sockets' names, and then the backlog", async (t) => {

@@ -5,9 +5,17 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Run, runContext } from "../../node/lib/calls/handler-runs.js";
 import { Kind, Outbound } from "../../node/lib/calls/outbound.js";
+import { Cause, end, stateOf } from "../../node/lib/sockets/life-cycle.js";
 import transcripts from "./transcripts.json" with { type: "json" };
 
-const CALLS = { emit: "effect", send: "effect", join: "effect", leave: "removal", sockets_leave: "removal" };
+const CALLS = {
+  emit: "effect",
+  send: "effect",
+  join: "effect",
+  leave: "removal",
+  sockets_leave: "removal",
+  disconnect: "removal",
+};
 
 /** @type {(texts: string[], parts: string[]) => void} */
 function assertContain(texts, parts) {
@@ -41,13 +49,30 @@ class Player {
     );
   }
 
+  /** Ends a recoverable socket, and returns its state for an effect. */
+  state([effect, cause], { interrupted, returned, stopping, busy }) {
+    const handle = {
+      worker: { outbound: this.outbound, link: this.link, isStarted: true, isStopped: stopping },
+      dispatcher: { recoveryWindowMs: this.welcome.recovery_window_ms },
+      hasVerdict: true,
+      hasRecovery: true,
+      wasServed: true,
+      runningPhaseHandlers: interrupted ? 1 : 0,
+      successor: returned,
+      isBusy: () => busy,
+      unregister() {},
+    };
+    end(handle, Cause[cause], { reason: "transport close" });
+    return stateOf({ ...handle, hasEnded: true }, effect);
+  }
+
   play(step) {
     const { outbound } = this;
     const [[input, value]] = Object.entries(step);
     if (input in CALLS) return this.call(input, step);
     const inputs = {
       hello: () => assert.partialDeepStrictEqual(outbound.nextHello(), value),
-      welcome: () => outbound.beginLink(value, (this.link = { isOpen: true, write: this.write })),
+      welcome: () => outbound.beginLink((this.welcome = value), (this.link = { isOpen: true, write: this.write })),
       settled: () => outbound.acknowledge(value),
       begin: () => {
         this.runs.set(value, Object.assign(new Run(step.local ?? false), { isRunning: true }));
@@ -63,6 +88,7 @@ class Player {
       "end socket": () => (this.sockets.get(value).isStale = true),
       event: () => outbound.changeRole(value),
       losses: () => assertContain(outbound.losses(), value),
+      state: () => assert.equal(this.state(value, step), value[2], JSON.stringify(step)),
       decide: () => assert.equal(outbound.decide(...value.slice(0, 3)), value[3], String(value)),
     };
     inputs[input]();

@@ -62,7 +62,7 @@ describe("calls after an await", { concurrency: 1 }, () => {
   test("reach a socket that recovers", async (t) => {
     const cluster = await startCluster(t, 1, RECOVERY);
     const [node] = cluster.nodes;
-    for (const mode of ["node", "worker", "asgi", "threading", "gevent"]) {
+    for (const mode of ["node", "worker", "asgi", "threading", "gevent", "flask"]) {
       await t.test(`${mode}: while its client is offline`, async (t) => {
         const { client, says, resume, assertOutcome } = await start(t, cluster, mode, "reconnect", CALLS);
         await cut(client);
@@ -106,8 +106,7 @@ describe("calls after an await", { concurrency: 1 }, () => {
     }
     for (const mode of ["node", "worker", "asgi", "threading", "gevent"]) {
       await t.test(`${mode}: once, if the event runs again because its done was lost`, async (t) => {
-        const calls = CALLS.filter(([name]) => name !== "leave").filter(([, room]) => room !== "paid");
-        const { client, worker, proxy, says, resume, heard } = await start(t, cluster, mode, "seamless", calls, true);
+        const { client, worker, proxy, says, resume, heard } = await start(t, cluster, mode, "seamless", CALLS, true);
         const count = (text) => worker.output.split(`${text}\n`).length - 1;
         await says("waiting");
         proxy.cut();
@@ -116,6 +115,20 @@ describe("calls after an await", { concurrency: 1 }, () => {
         await worker.until("the calls of both runs", () => count("called") === 2);
         await ask(client, "rooms");
         assert.deepEqual(heard, HEARD);
+      });
+    }
+    for (const mode of ["node", "asgi"]) {
+      await t.test(`${mode}: a ban with its notice, if the event runs again`, async (t) => {
+        const calls = [
+          ["emit", "banned"],
+          ["disconnect", null],
+        ];
+        const { client, worker, proxy, says, resume, heard } = await start(t, cluster, mode, "seamless", calls, true);
+        await says("waiting");
+        proxy.cut();
+        await worker.until("the second run", () => worker.output.split("waiting\n").length === 3);
+        await Promise.all([next(client, "disconnect"), resume()]);
+        assert.deepEqual(heard, ["banned"]);
       });
     }
   });

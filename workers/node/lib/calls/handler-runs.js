@@ -4,6 +4,14 @@
 
 const { AsyncLocalStorage } = require("node:async_hooks");
 
+/** A repeated handler remembers this many dropped calls, in case it goes on to disconnect a socket. */
+const MAX_WITHHELD = 16;
+
+/** @typedef {Parameters<import("./outbound").Outbound["send"]>} Call */
+
+/** @type {(frame: string) => string} */
+const nameOf = (frame) => (frame.startsWith('["where"') ? JSON.parse(frame)[2] : frame.slice(2, frame.indexOf('"', 2)));
+
 /** One call of an event's handler. */
 class Run {
   /** Timers that the handler has started keep its context, but their calls count only until its promise settles. */
@@ -13,10 +21,36 @@ class Run {
   /** The sequence number of that `done`. */
   done = Infinity;
   isRepeated = false;
+  #hasLeft = false;
+  #hasDisconnected = false;
+  /** @type {Call[] | undefined} */
+  #withheld;
 
   /** @param {boolean} isLocal whether the client is at the link's node */
   constructor(isLocal) {
     this.isLocal = isLocal;
+  }
+
+  /** @type {(frame: string) => Call[]} Returns the dropped calls that must now precede this removal. */
+  noteRemoval(frame) {
+    if (nameOf(frame).endsWith("leave")) this.#hasLeft = true;
+    else this.#hasDisconnected = true;
+    return this.#hasDisconnected ? (this.#withheld?.splice(0) ?? []) : [];
+  }
+
+  /**
+   * Removals are always sent. A disconnect can prevent the second run, and a leave can undo a join of the second run.
+   * @param {string} frame of an effect
+   */
+  mustKeep(frame) {
+    return this.#hasDisconnected || (this.#hasLeft && nameOf(frame).endsWith("join"));
+  }
+
+  /** @type {(...call: Call) => boolean} Returns whether this effect is left to the second run. */
+  withhold(...call) {
+    if (!this.isRepeated || this.mustKeep(call[0])) return false;
+    if ((this.#withheld ??= []).push(call) > MAX_WITHHELD) this.#withheld.shift();
+    return true;
   }
 }
 
@@ -50,15 +84,17 @@ class HandlerRuns {
   }
 
   /**
-   * Ends all doubts. Returns the sequence numbers of the calls that the next worker makes again.
+   * Ends all doubts. Returns the runs by the sequence numbers of their calls.
    * @param {(run: Run) => boolean} isRepeated
    */
   resolve(isRepeated) {
-    return [...this.#unacknowledged.splice(0), ...this.#unreported.splice(0)].flatMap((run) => {
-      const { calls = [] } = run;
+    /** @type {Map<number, Run>} */
+    const callers = new Map();
+    for (const run of [...this.#unacknowledged.splice(0), ...this.#unreported.splice(0)]) {
+      for (const sequence of run.calls ?? []) callers.set(sequence, run);
       Object.assign(run, { calls: undefined, isRepeated: isRepeated(run) });
-      return run.isRepeated ? calls : [];
-    });
+    }
+    return callers;
   }
 }
 

@@ -99,16 +99,23 @@ class Outbound {
    * @type {(frame: string, attachments: readonly Buffer[], kind: number, socket?: SocketRef) => boolean}
    */
   send(frame, attachments, kind, socket) {
-    const caller = kind === Kind.EFFECT ? runContext.getStore() : undefined;
-    const run = caller?.isRunning ? caller : undefined;
-    if (run?.isRepeated) return false;
+    const caller = isNumbered(kind) ? runContext.getStore() : undefined;
+    if (caller && kind === Kind.REMOVAL) for (const call of caller.noteRemoval(frame)) this.send(...call);
+    const run = caller?.isRunning && kind === Kind.EFFECT ? caller : undefined;
+    if (run?.withhold(frame, attachments, kind, socket)) return false;
     const isOwn = socket && !socket.isStale;
     if (isOwn && !socket.link.isOpen) return this.#addForResend(frame, attachments, kind, socket, run);
     const decision = isOwn ? "send" : this.decide(kind === Kind.SERVER_EVENT ? "server event" : "emit");
     if (decision !== "send") return decision === "hold" && this.hold(frame, attachments, kind, socket, undefined, run);
     // The next worker would repeat an immediate effect, but it has no object for a socket that has ended here.
     const isImmediate = kind === Kind.EFFECT && this.#link?.isImmediate && !socket?.isStale && !this.#passesDone;
-    return this.#write(frame, attachments, isImmediate ? Kind.TRANSIENT : kind, socket, run);
+    return this.#write(
+      frame,
+      attachments,
+      isImmediate && !caller?.mustKeep(frame) ? Kind.TRANSIENT : kind,
+      socket,
+      run,
+    );
   }
 
   /** @type {(frame: string, attachments: readonly Buffer[], kind: number, socket?: SocketRef, index?: number, run?: Run) => boolean} */
@@ -214,11 +221,11 @@ class Outbound {
     this.#usedReserve = undefined;
     this.#forget(settled);
     // A dead node passes the events of its own clients to no other worker.
-    const repeated = new Set(this.#runs.resolve((run) => !run.isLocal || isAlive === true));
+    const callers = this.#runs.resolve((run) => !run.isLocal || isAlive === true);
     const { frames, attachments, sockets } = this.#unacknowledged;
     for (const [index, frame] of frames.entries()) {
       const sequence = this.#lastSequence - frames.length + 1 + index;
-      if (repeated.has(sequence)) frames[index] = "";
+      if (callers.get(sequence)?.withhold(frame, attachments[index], Kind.EFFECT, sockets[index])) frames[index] = "";
       else if (frame)
         link.write(sockets[index] ? withSocketName(frame, sockets[index]) : frame, attachments[index], sequence);
     }
@@ -267,7 +274,7 @@ class Outbound {
     const decision = this.decide("emit");
     if (decision === "hold" || !this.#link?.isOpen) return;
     for (const { frame, attachments, kind, socket, run } of this.#takeHeld())
-      if ((decision === "send" && !run?.isRepeated) || kind === Kind.SERVER_EVENT)
+      if ((decision === "send" && !run?.withhold(frame, attachments, kind, socket)) || kind === Kind.SERVER_EVENT)
         this.#write(frame, attachments, kind, socket, run);
     if (!this.#hasGap || this.isFenced) return;
     this.#hasGap = false;

@@ -1,4 +1,5 @@
-// The rules that decide whether a call of the application is sent, held or dropped. `rules.py` has the same ones.
+// The rules that decide whether a call of the application is sent, held or dropped. `rules.py` has the same ones,
+// except that a Python application cannot send server events.
 "use strict";
 
 const { Role } = require("../standby/role");

@@ -52,6 +52,10 @@ class SocketHandle {
   isStale = false;
   /** After the end: until when calls may reach the socket by its name, by `performance.now()`. */
   reachableUntil = 0;
+  /** Whether a handover has interrupted its `connection` handlers, which the next worker runs again. */
+  wasInterrupted = false;
+  /** The async `connection` or `disconnect` handlers that have not returned. */
+  runningPhaseHandlers = 0;
   eventsInMiddleware = 0;
   /** When the last event without an ack was read. Its handler may go on without a sign of that. */
   lastUnackedAt = -Infinity;
@@ -156,7 +160,8 @@ class SocketHandle {
    */
   #write(frame, attachments, kind = Kind.TRANSIENT) {
     const isConnected = this.wasServed || this.phase === Phase.OPEN || this.phase === Phase.RESUMING;
-    if (kind === Kind.TRANSIENT || !isConnected) return this.link.write(frame, attachments) > 0;
+    if (kind === Kind.TRANSIENT || (kind === Kind.EFFECT && !isConnected))
+      return this.link.write(frame, attachments) > 0;
     return this.worker.outbound.send(frame, attachments, kind, this);
   }
 
@@ -219,9 +224,10 @@ class SocketHandle {
 
   /** @param {unknown} result of a `connection` or `disconnect` handler */
   extendPhase(result) {
+    if (!(result instanceof Promise)) return;
+    this.runningPhaseHandlers += 1;
     // `finally` leaves a rejection unhandled, as it is without this package.
-    if (result instanceof Promise)
-      (this.#phaseHandlers ??= []).push(new Promise((done) => result.finally(() => done(0))));
+    (this.#phaseHandlers ??= []).push(new Promise((done) => result.finally(() => done(--this.runningPhaseHandlers))));
   }
 
   /** @param {number} timeoutMs how long to wait for the handlers of `extendPhase`, if there are any */

@@ -85,10 +85,12 @@ function stateOf(handle, effect) {
   if (!handle.wasServed || (isStopping && (hasLostKey || !worker.link))) return "ended";
   // An ack cannot outlast the number of its socket.
   if (effect === "ask" && !handle.isLingering) return "ended";
-  // As in Socket.IO, a timer that was never cleared cannot disconnect a client long after it has recovered.
-  const hasReturned = effect !== "disconnect" && handle.successor;
-  const isReachable = worker.outbound.takesNames && performance.now() < handle.reachableUntil;
-  if (!hasReturned && !isReachable && !handle.isLingering) return "ended";
+  // A node of 0.2.0 takes no names and reports no recovery window, so only a socket that is back here can be reached.
+  const isReachable = worker.outbound.takesNames
+    ? performance.now() < handle.reachableUntil
+    : effect !== "disconnect" && handle.successor;
+  const isDuplicate = handle.wasInterrupted && effect !== "leave" && effect !== "disconnect";
+  if ((!isReachable || isDuplicate) && !handle.isLingering) return "ended";
   // With the placement "single", the role says whether the key has moved.
   if (hasLostKey && dispatcher.placement !== "single") return "key moved";
   // The application's shutdown code runs after the handlers for which the handover waits.
@@ -178,6 +180,7 @@ function end(handle, cause, { reason, refusal = { message: "The socket has ended
   if (!handle.hasVerdict && cause !== Cause.HANDED_OVER) handle.send("refuse", refusal);
   handle.cause = cause;
   handle.isStale = true;
+  handle.wasInterrupted = cause === Cause.HANDED_OVER && handle.runningPhaseHandlers > 0;
   const { recoveryWindowMs } = handle.dispatcher;
   const mayRecover = handle.hasRecovery && reason !== undefined && !reason.endsWith("namespace disconnect");
   const ms =
@@ -229,4 +232,16 @@ function unfinishedDisconnect(id) {
   return ended && atMost(RETURN_WAIT_MS, ended);
 }
 
-module.exports = { Cause, Origin, Phase, behindGate, end, enter, gate, isOverdue, runFor, unfinishedDisconnect };
+module.exports = {
+  Cause,
+  Origin,
+  Phase,
+  behindGate,
+  end,
+  enter,
+  gate,
+  isOverdue,
+  runFor,
+  stateOf,
+  unfinishedDisconnect,
+};

@@ -23,7 +23,7 @@ from flotilla_worker.settings import drain_seconds
 from flotilla_worker.sockets.auth import is_for_application, visible_auth
 from flotilla_worker.sockets.drains import Drains
 from flotilla_worker.sockets.failures import advice, should_retry
-from flotilla_worker.sockets.life import CONNECTING, HANDOVER, LOST, SERVED, Cause, Origin, Phase
+from flotilla_worker.sockets.life import CONNECTING, GONE, HANDOVER, LOST, SERVED, Cause, Origin, Phase
 from flotilla_worker.sockets.open_events import (
     BINARY_REFUSED,
     HANDLER_FAILED,
@@ -494,13 +494,22 @@ class Dispatcher:
             if not socket.begin_ending():
                 return
             socket.release_held()
+            if socket.ref.is_stale and socket.running_handlers:
+                # The changes so far are those of an event's handler.
+                self._share_as_effect(socket)
         token = current.set(socket)
         try:
             with socket.ending():
                 if socket.runs_disconnect:
                     # python-socketio has reasons since 5.12.
                     args = (socket.sid, reason) if hasattr(self._server, "reason") else (socket.sid,)
-                    await self._bridge.runner.call(self._server._trigger_event, "disconnect", socket.namespace, *args)
+                    trigger = self._server._trigger_event
+                    try:
+                        await self._bridge.runner.call(trigger, "disconnect", socket.namespace, *args)
+                    finally:
+                        if socket.ref.is_stale:
+                            # In this context, the handler's changes are recorded and dropped.
+                            self._share_as_effect(socket)
         except Exception:
             log.exception("the handler of 'disconnect' failed for socket %s", socket.sid)
         finally:
@@ -514,7 +523,9 @@ class Dispatcher:
 
     def share_sessions(self) -> None:
         """Called before a filter, which must see the sessions as they are now."""
-        for socket in filter(None, (*self.touched, current.get())):
+        # The changes of a stale socket may be those of its `disconnect` handler.
+        others = [socket for socket in [*self.touched] if not (socket.ref.is_stale and socket.phase in GONE)]
+        for socket in filter(None, (*others, current.get())):
             socket.share_session()
             self._bridge.private_keys.note(socket)
 

@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from flotilla_worker.calls.handler_runs import run_context
 from flotilla_worker.data.session import ABSENT, SessionCopy, is_same
 from flotilla_worker.link.connect_frame import Connect
 from flotilla_worker.link.frames import SocketCall
@@ -91,8 +92,6 @@ class Socket(Life):
         super().__init__(connect.ref(outbox, reconnects), origin_of(connect), is_placed)
         # The emits of the `connect` handler, until the socket can receive them.
         self.held: list[Held] = []
-        # One item for each running handler of an event. Threads can share a list, but not a counter.
-        self.running_handlers: list[str] = []
 
     @property
     def has_verdict(self) -> bool:
@@ -175,8 +174,11 @@ class Socket(Life):
         self.share_session()
 
     def share_session(self) -> None:
-        """Sends the changes of the shared keys to the cluster."""
-        if not self._shared_keys or not self.shares_session:
+        """Sends the changes of the shared keys to the cluster.
+
+        The dropped changes of a stale socket count as shared, so that a later caller does not send them.
+        """
+        if not self._shared_keys or not ((is_sent := self.shares_session) or self.ref.is_stale):
             return
         before, values, remove = self.shared.values, {}, []
         for key in self._shared_keys:
@@ -189,10 +191,19 @@ class Socket(Life):
                         values[key] = value
                     break
         if values or remove:
-            self.send(("set_session", values, remove))
+            if is_sent:
+                self._send_session(values, remove)
             self._own_keys.update(values)
             self.shared.write(values, remove)
             self.follow_session(before)
+
+    def _send_session(self, values: Session, remove: list[str]) -> None:
+        """A handler also flushes the changes of other sockets, which a second run of its event would not make."""
+        token = run_context.set(run_context.get() if current.get() is self else None)
+        try:
+            self.send(("set_session", values, remove))
+        finally:
+            run_context.reset(token)
 
     def follow_session(self, before: Session) -> None:
         """Copies into the application's sessions what has changed in the cluster's."""

@@ -60,7 +60,7 @@ class Confirmations:
 
     def send(self, change: Payload, write: Write) -> Confirmation:
         """Writes the frame of a join or a leave, which has no `ask` yet."""
-        if change.kind == EFFECT and (run := calling_run()) and run.is_repeated:
+        if change.kind == EFFECT and (run := calling_run()) and run.withhold(change):
             return Confirmation.immediate()
         ask, confirmation = self._add(Confirmation())
         write(Payload(f"{change.text[:-1]},{ask}]", (), change.kind, change.socket))

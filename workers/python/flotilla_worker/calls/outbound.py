@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..link.payload import EFFECT, REMOVAL, TRANSIENT, Payload, to_json
 from ..standby.role import Role, RoleEvent, next_role
-from .handler_runs import HandlerRuns, Run, calling_run
+from .handler_runs import HandlerRuns, Run, run_context
 from .rules import Caller, Decision, Effect, Target, decide
 
 if TYPE_CHECKING:
@@ -104,24 +104,29 @@ class Outbound:
 
     def decide(self, effect: Effect, caller: Caller = "other", target: Target = "cluster") -> Decision:
         role = self.role if self.is_single and self._mutes_standby else Role.ACTIVE
-        return decide(effect, caller, target, role, self._link is not None and not self._link.is_closed)
+        return decide(effect, caller, target, role, self.is_linked)
 
     def send(self, frame: Payload, is_immediate: bool = False) -> bool:
         """Sends or holds a call. Returns false if it was dropped. `is_immediate` is for effects that no job writes."""
         with self.lock:
             link, socket = self._link, frame.socket
-            run = calling_run() if frame.kind == EFFECT else None
-            if run and run.is_repeated:
+            caller = run_context.get()
+            if caller and frame.kind == REMOVAL:
+                for call in caller.note_removal(frame):
+                    self.send(call)
+            run = caller if caller and caller.is_running and frame.kind == EFFECT else None
+            if run and run.withhold(frame):
                 return False
             is_stale = socket is not None and socket.is_stale
             if socket and not is_stale and socket.link.is_closed:
-                return self._add_for_resend(frame, run)
+                return socket.link is link and self._add_for_resend(frame, run)
             decision = "send" if socket and not is_stale else self.decide("emit")
             if decision != "send" or not link:
                 return decision == "hold" and self.hold(frame, run)
             # The next worker would repeat an immediate effect, whose `done` cannot leave while the lock is held.
             is_immediate = frame.kind == EFFECT and not is_stale and (is_immediate or link.is_immediate())
-            kind = TRANSIENT if is_immediate and not self._passes_done else frame.kind
+            is_transient = is_immediate and not self._passes_done and not (caller and caller.must_keep(frame))
+            kind = TRANSIENT if is_transient else frame.kind
             is_first = self._write(link, frame, kind, run)
         if is_first:
             link.wake()
@@ -205,17 +210,24 @@ class Outbound:
         self._link_count += 1
         return {"process": self._process, "link": self._link_count, "sent": self._last_sequence}
 
+    def note_welcome(self, welcome: Mapping[str, Any], link: "Outbox") -> None:
+        """Called for a new link, and after a move."""
+        self.takes_names = bool(welcome.get("socket_names"))
+        link.recovery_seconds = welcome.get("recovery_window_ms", 0) / 1000
+
     def begin_link(self, welcome: Mapping[str, Any], link: "Outbox") -> None:
         with self.lock:
             self._link, self._has_link_failed, self._used_reserve = link, False, None
-            self.takes_names, self.overdue_at = bool(welcome.get("socket_names")), math.inf
-            link.recovery_seconds = welcome.get("recovery_window_ms", 0) / 1000
+            self.overdue_at = math.inf
+            self.note_welcome(welcome, link)
             self._forget(welcome["settled"])
             # A dead node passes the events of its own clients to no other worker.
-            repeated = self._runs.resolve(lambda run: not run.is_local or welcome.get("previous_node_alive", False))
+            callers = self._runs.resolve(lambda run: not run.is_local or welcome.get("previous_node_alive", False))
             for sequence in range(self._last_sequence - len(self._unacknowledged) + 1, self._last_sequence + 1):
                 frame, size = self._unacknowledged.popleft()
-                self._unacknowledged.append((frame := NOTHING if sequence in repeated else frame, size))
+                if sequence in callers and callers[sequence].withhold(frame):
+                    frame = NOTHING
+                self._unacknowledged.append((frame, size))
                 if frame is not NOTHING and link.fits(named := with_socket_name(frame)):
                     link.append(named, named.size, sequence)
             self.is_single = welcome.get("placement") == "single"
@@ -257,7 +269,7 @@ class Outbound:
         if not (self._link and self.is_linked) or (decision := self.decide("emit")) == "hold":
             return
         for frame, run in self._take_held():
-            if decision == "send" and not (run and run.is_repeated) and self._link.fits(with_socket_name(frame)):
+            if decision == "send" and not (run and run.withhold(frame)) and self._link.fits(with_socket_name(frame)):
                 self._write(self._link, frame, frame.kind, run)
         if self._has_gap and not self.is_fenced:
             self._has_gap = False

@@ -5,7 +5,7 @@ from typing import Literal
 from ..standby.role import Role
 
 # "ask" is an ack, or an emit that wants one.
-Effect = Literal["emit", "ask", "join", "leave", "session", "disconnect", "server event"]
+Effect = Literal["emit", "ask", "join", "leave", "session", "disconnect"]
 Caller = Literal["other", "own disconnect", "stale disconnect", "second run"]
 # "cluster" stands for rooms and other workers. A socket is "away" if it has ended in this worker, but may recover or
 # be connected elsewhere. Once the worker stops, such a socket is "released", and after the drain timeout "overdue".
@@ -38,8 +38,6 @@ def decide(
     # The timers of a stopped worker would duplicate the emits of the next worker.
     if target == "overdue" and effect == "emit":
         return "drop"
-    if effect == "server event":
-        return "send" if is_linked else "hold"
     # The timers of a standby would duplicate the calls of the active worker.
     if role is Role.STANDBY:
         return "drop"

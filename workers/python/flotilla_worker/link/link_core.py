@@ -391,7 +391,7 @@ class LinkCore:
         messages.append([to_json([0, ["moved", node.welcome["arrival"]]])])
         self._move = Move.SWITCHING
         self._welcome = node.welcome
-        self._outbound.takes_names = bool(node.welcome.get("socket_names"))
+        self._outbound.note_welcome(node.welcome, self._outbox)
         self._outbox.max_bytes = node.welcome["max_message_bytes"]
         self._nodes.packet_limits.note_welcome(node.welcome)
         self.liveness.note_welcome(node.welcome)

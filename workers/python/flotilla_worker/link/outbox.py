@@ -65,9 +65,9 @@ class Outbox:
         self.write(encode_frame(kind, *elements))
 
     def write(self, frame: Payload, is_immediate: bool = False) -> None:
-        """If the link has ended, drops all but the calls of stale sockets. For `is_immediate`, see `Outbound.send`."""
+        """A closed link drops all but the calls of reachable sockets. For `is_immediate`, see `Outbound.send`."""
         is_call = frame.kind == REMOVAL or (frame.kind and (not frame.socket or frame.socket.is_connected))
-        if is_call and (not self.is_closed or (frame.socket and frame.socket.is_stale)):
+        if is_call and (not self.is_closed or (frame.socket and not frame.socket.is_unreachable)):
             self.outbound.send(frame, is_immediate)
             return
         size = self.check(frame)

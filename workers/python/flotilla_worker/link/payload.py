@@ -62,6 +62,8 @@ class SocketRef:
     has_recovery: bool = False
     # Whether the socket has ended in this worker, but may recover or be connected elsewhere. Its calls then use `name`.
     is_stale: bool = False
+    # Whether the socket has ended in this worker, and calls cannot use `name`.
+    is_unreachable: bool = False
 
     def frame(self, kind: str, *elements: object) -> Payload:
         return Payload(to_json((kind, self.number, *elements)), (), SOCKET_CALLS.get(kind, TRANSIENT), self)

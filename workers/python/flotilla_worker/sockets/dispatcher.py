@@ -178,9 +178,14 @@ class Dispatcher:
         self._touched.add(socket)
         result = handler(socket, *args) if handler else None
         if inspect.isawaitable(result):
+            life = socket._life
+            life.running_handlers.append(event)
+            life.is_in_connection_handler |= event == "connection"
             try:
                 result = await result
             finally:
+                life.running_handlers.pop()
+                life.is_in_connection_handler &= event != "connection"
                 self._touched.add(socket)
                 self.outbox.wake()
         return result

@@ -58,6 +58,11 @@ class Life:
         self._phase = Phase.ADMITTING if origin is Origin.NEW else Phase.RESUMING
         self.cause: Cause | None = None
         self.runs_disconnect = False
+        # One item for each running handler of an event. Threads can share a list, but not a counter.
+        self.running_handlers: list[str] = []
+        # Whether the `connection` handler of `flotilla_worker` is running. After a handover, the next worker runs it.
+        self.is_in_connection_handler = False
+        self._was_interrupted = False
         self._reachable_until = 0.0
 
     @property
@@ -115,6 +120,8 @@ class Life:
                 link.recovery_seconds if self.ref.has_recovery and cause is not Cause.REFUSED and not is_final else 0
             )
         self.ref.is_stale = seconds > 0 and self._phase is Phase.OPEN and link.outbound.takes_names
+        self.ref.is_unreachable = not self.ref.is_stale
+        self._was_interrupted = cause is Cause.HANDED_OVER and self.is_in_connection_handler
         self._reachable_until = time.monotonic() + seconds
         is_given_up = cause in LOST if self._phase in CONNECTING else cause is Cause.HANDED_OVER and not self.is_placed
         self.runs_disconnect = cause is not Cause.REFUSED and not (is_given_up and is_stopping)
@@ -155,9 +162,11 @@ class Life:
             if effect == "leave" and self._phase in GONE:
                 return "ended"
             return "released" if self._phase is Phase.ENDED and self.cause is Cause.HANDED_OVER else "connected"
-        if now >= self._reachable_until or (is_released and now >= overdue_at):
+        is_duplicate = self._was_interrupted and effect not in ("leave", "disconnect")
+        if is_duplicate or now >= self._reachable_until or (is_released and now >= overdue_at):
             return "ended"
-        if is_released:
+        # The application's shutdown code runs after the handlers for which the handover waits.
+        if is_released and not self.running_handlers:
             return "released"
         # With the placement "single", the role says whether the key has moved.
         return "key moved" if self.is_placed and link.is_closed and not link.outbound.is_single else "away"
