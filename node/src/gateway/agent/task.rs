@@ -51,6 +51,9 @@ const MAX_PENDING_CHANGES: usize = 4096;
 /// is pending.
 const MAX_PROPOSED_BYTES: usize = 4 << 20;
 
+/// The same limit for the steps that wait for a lost quorum. By default, the queue is full earlier.
+const MAX_PARKED_STEPS: usize = 1 << 18;
+
 /// A worker may give its node up after this much more silence than the cluster tolerates.
 const SILENCE_MARGIN: Duration = Duration::from_secs(2);
 
@@ -452,6 +455,7 @@ impl WorkerAgent {
         self.incoming.frames.is_empty()
             && self.link.phase.may_act()
             && self.open_steps() < MAX_PENDING_CHANGES
+            && self.link.pending.parked_steps() < MAX_PARKED_STEPS
             && (self.link.pending.is_empty() || proposed_bytes() < MAX_PROPOSED_BYTES)
     }
 

@@ -102,12 +102,8 @@ impl WorkerAgent {
         let is_removal = frame.command.as_ref().is_some_and(WorkerCommand::is_removal);
         let (number, bytes) = (frame.call, frame.bytes());
         let admission = self.run_frame(frame);
-        let must_resend = match admission {
-            Some(Err(ErrorKind::Draining)) => is_removal || number != 0,
-            Some(Err(ErrorKind::QueueFull)) => is_removal || self.link.queue().is_fenced(),
-            _ => false,
-        };
-        if must_resend {
+        let is_refused = matches!(admission, Some(Err(ErrorKind::Draining | ErrorKind::QueueFull)));
+        if is_refused && (is_removal || number != 0 || self.link.queue().is_fenced()) {
             self.link.end = Some(StreamEnd::CallRefused);
         } else if number != 0 {
             self.link.session.note_run(number, bytes, admission == Some(Ok(())));
@@ -183,7 +179,9 @@ impl WorkerAgent {
             // With a sequence number, the worker's next `welcome` shows whether the `done` has counted.
             Some(WorkerCommand::Done(count)) => {
                 let admission = link.log_number(frame.call);
-                channels.pass_done(link, count);
+                if !matches!(admission, Some(Err(_))) {
+                    channels.pass_done(link, count, admission.is_some());
+                }
                 return admission;
             }
             Some(WorkerCommand::Drain) => {

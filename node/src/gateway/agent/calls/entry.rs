@@ -1,6 +1,7 @@
 //! Says how an agent's changes enter the log: together, persistently, and under the worker's link.
 
 use super::pending_changes::PendingStep;
+use crate::gateway::agent::cores::action_order::Mark;
 use crate::gateway::agent::link::Link;
 use crate::raft::{Persistence, ProposalQueue};
 use crate::server::ErrorKind;
@@ -33,18 +34,21 @@ impl Link {
 
     /// For the call with this sequence number, or with 0 for one that the worker does not resend.
     pub(crate) fn as_call(&self, call: u64) -> Persistence {
-        Persistence { call, passes_fence: true, ..self.as_reply() }
+        // Without a quorum, `done` does not wait. So no worker would make a skipped call again.
+        let link = self.session.link.filter(|_| call != 0 || self.outage.waits_for_quorum());
+        Persistence { call, link, passes_fence: true, ..self.as_agent() }
     }
 
-    /// Lets the state record the sequence number of a frame that has no change of its own. Later
-    /// replies count only if the state has done so.
+    /// Lets the state record the sequence number of a frame that has no change of its own. A later
+    /// `done` for this node's router waits for that, but acks do not.
     pub(crate) fn log_number(&mut self, last: u64) -> Admission {
         let link = self.session.link.filter(|_| last != 0)?;
         let persistence = Persistence { passes_fence: true, ..self.as_agent() };
         let change = Change::Calls(Calls { link, last, count: 0 });
         let receipt = self.cluster.raft().proposals().persist(change, persistence);
         let admission = receipt.admission();
-        self.pending.push_action(receipt.into(), PendingStep::Action, None);
+        self.pending.push(Some(receipt.into()), PendingStep::Action);
+        self.pending.order.mark(Mark::OwnReply);
         admission
     }
 }

@@ -183,6 +183,12 @@ impl PendingChanges {
         }
     }
 
+    /// Makes all later replies wait for the steps so far.
+    pub(crate) fn hold_replies(&mut self) {
+        self.order.mark(Mark::Action);
+        self.last_packet = None;
+    }
+
     /// Notes an action that later changes could overtake, because it has slices.
     pub(crate) fn begin_sliced_call(&mut self, action: Agreed) -> Agreed {
         let running = Arc::default();
@@ -234,8 +240,10 @@ impl PendingChanges {
         for step in self.steps.range_mut(seen.saturating_sub(self.order.finished()) as usize..) {
             let mut substitute = PendingStep::Action;
             match &step.step {
-                PendingStep::Barrier { .. } | PendingStep::Fetch(..) if !self.parked.is_empty() => {
-                }
+                PendingStep::Barrier { .. }
+                | PendingStep::Fetch(..)
+                | PendingStep::ParkedAck(..)
+                    if !self.parked.is_empty() => {}
                 _ if !step.is_accepted => continue,
                 PendingStep::Replies { .. } => {
                     step.is_accepted = false;
@@ -264,6 +272,10 @@ impl PendingChanges {
         }
         let step = PendingStep::ParkedAck(socket, Box::new(ack));
         self.parked.push(Step { change: None, is_accepted: false, step });
+    }
+
+    pub(crate) fn parked_steps(&self) -> usize {
+        self.parked.len()
     }
 
     pub(crate) fn has_parked(&self) -> bool {
@@ -330,6 +342,13 @@ mod tests {
         pending.park(&mut WaitingCalls::default());
         while pending.poll_next(context).is_ready() {}
         assert!(pending.is_empty() && pending.has_parked());
+        let ack = WorkerFrame::accept(SocketNumber(1));
+        pending.park_ack(&mut WaitingCalls::default(), 1, ack);
+        pending.unpark();
+        // The quorum is lost again before the commit.
+        pending.park(&mut WaitingCalls::default());
+        while pending.poll_next(context).is_ready() {}
+        assert_eq!(pending.parked_steps(), 2);
         pending.unpark();
         assert!(pending.poll_next(context).is_pending() && pending.order.awaits(Mark::Action));
         waiter.resolve(Ok(crate::state::Outcome::Applied));

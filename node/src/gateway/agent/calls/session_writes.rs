@@ -5,9 +5,11 @@
 
 use std::collections::VecDeque;
 
+use serde_json::Value;
+
 use crate::gateway::agent::cores::action_order::StepNumber;
 use crate::gateway::agent::link::Link;
-use crate::gateway::protocol::{SocketAction, WorkerCommand, WorkerFrame, WorkerReply};
+use crate::gateway::protocol::{Json, SocketAction, WorkerCommand, WorkerFrame, WorkerReply};
 use crate::state::{SessionEdit, SocketId};
 
 #[derive(Default)]
@@ -28,23 +30,30 @@ impl SessionWrites {
         let Some((socket, edit)) = write_of(link, frame) else { return };
         let pending =
             self.last.filter(|(id, step, _)| *id == socket && link.pending.order.has(*step));
-        let mut bytes = pending.map_or(0, |(.., bytes)| bytes) + edit.set_text().len();
+        let mut bytes = pending.map_or(0, |(.., bytes)| bytes) + size_of_entries(&edit.set);
         let mut stored = None;
         for next in later.iter_mut().filter(|it| !ignores_sessions(it)) {
             let Some((_, more)) = write_of(link, next).filter(|(id, _)| *id == socket) else {
                 break;
             };
             let stored = *stored.get_or_insert_with(|| stored_bytes(link, socket));
-            let added = more.set_text().len();
-            if stored + bytes + added > link.gateway.io.max_session_bytes() {
+            let replaced = more.set.keys().filter_map(|key| edit.set.get_key_value(key));
+            let merged =
+                (bytes + size_of_entries(&more.set)).saturating_sub(size_of_entries(replaced));
+            if stored + merged > link.gateway.io.max_session_bytes() {
                 break;
             }
-            bytes += added;
+            bytes = merged;
             edit.append(std::mem::take(more));
             next.command = Some(WorkerCommand::Merged);
         }
         self.last = Some((socket, link.pending.order.last() + 1, bytes));
     }
+}
+
+/// The size of these entries in the JSON of a session, each with its colon and a comma.
+fn size_of_entries<'a>(entries: impl IntoIterator<Item = (&'a String, &'a Value)>) -> usize {
+    entries.into_iter().map(|entry| Json(entry).to_string().len() - 1).sum()
 }
 
 fn stored_bytes(link: &Link, socket: SocketId) -> usize {

@@ -18,7 +18,8 @@ pub(crate) fn incarnation_token(raft: &Raft) -> Option<String> {
 pub(crate) fn report_fence(link: &mut Link) {
     if link.cluster.raft().lease_left().is_zero() && link.may_write() {
         link.session.note_fence();
-        link.outgoing.write(None, Frames::one("fenced", format_args!("")));
+        let passes_done = !link.outage.waits_for_quorum();
+        link.outgoing.write(None, Frames::one("fenced", format_args!("{passes_done}")));
     }
 }
 

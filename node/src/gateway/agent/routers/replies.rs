@@ -158,11 +158,15 @@ impl Channels {
     }
 
     /// Splits a `done` for `left` frames among the routers that have sent these frames.
-    pub(crate) fn pass_done(&mut self, link: &mut Link, mut left: usize) {
+    pub(crate) fn pass_done(&mut self, link: &mut Link, mut left: usize, is_numbered: bool) {
         while let Some((slot, done)) = link.outgoing.pop_done(&mut left) {
             if slot == self.routers.own_slot() {
                 reply_behind_actions(link, WorkerCommand::Done(done));
             } else if let Some(channel) = self.routers.get(slot) {
+                if is_numbered {
+                    // The notice then shares the log entry of the number.
+                    link.pending.hold_replies();
+                }
                 channel.replies().push("done", format_args!("{done}"));
             }
         }
