@@ -163,8 +163,9 @@ test("workers", async (t) => {
     await untilWorkers(cluster.nodes, 0);
     await t.test(kind, async (t) => {
       const site = await startSite(t, kind, cluster);
-      await checkConnects(t, site, site.emitByHttp);
       await checkJobs(t, site, site.emitByHttp, "the HTTP API");
+      // Not first, because the first call of `fetch` takes longer than the handlers.
+      await checkConnects(t, site, site.emitByHttp);
       await t.test("an emit before the join does not reach the socket", (t) => {
         site.emit = site.emitInOtherProcess;
         return expectForEachJob(t, site, { change: "join", announces: true }, "news,end");
