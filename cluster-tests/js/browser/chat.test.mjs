@@ -69,6 +69,45 @@ describe("demo page", () => {
     assert.equal(await message(bob, "only for here").count(), 0);
   });
 
+  test("an offline page blames no node, then enters only its last room and sends its messages in order", async (t) => {
+    const [first, skipped, last] = [unique("room"), unique("room"), unique("room")];
+    const context = await open(t);
+    const ann = await visit(context, three[0].url, { name: "Ann", room: first });
+    const bob = await enter(t, three[1], "Bob", last);
+    await ann.locator(".tile", { hasText: "tick" }).nth(2).waitFor();
+    await context.setOffline(true);
+    await ann.locator("#outage", { hasText: "This browser cannot reach any node" }).waitFor();
+    for (const room of [skipped, last]) {
+      await ann.fill("#room", room);
+      await ann.click("#who button");
+    }
+    const texts = ["one", "two", "three", "four"].map((text) => `message ${text}`);
+    for (const text of texts) await say(ann, "room", text);
+    await context.setOffline(false);
+
+    await message(bob, texts.at(-1)).waitFor();
+    assert.deepEqual((await message(bob, "").allTextContents()).join().match(/message (one|two|three|four)/g), texts);
+    assert.doesNotMatch(await ann.locator("#events").textContent(), /is down|majority/);
+    const client = await connect(t, three[2], DEMO);
+    for (const room of [first, skipped, last]) await client.done("room", room, { from: "Dan", text: `for ${room}`, node: "elsewhere" });
+    await message(ann, `for ${last}`).waitFor();
+    assert.equal(await message(ann, "Dan").count(), 1);
+    assert.deepEqual(ann.errors, []);
+  });
+
+  test("a reserved room and a user who does not exist are rejected", async (t) => {
+    const room = unique("room");
+    const page = await enter(t, three[0], "Ann", room);
+    await page.fill("#room", "demo:online");
+    await page.click("#who button");
+    await page.locator("li.note", { hasText: "the name demo:online is reserved" }).waitFor();
+    await say(page, "user", "Anybody?", unique("user"));
+    await page.locator("li.note", { hasText: /Not sent, because .* is not online: Anybody/ }).waitFor();
+    await say(page, "user", "A note to myself", "Ann");
+    await message(page, "A note to myself").waitFor();
+    assert.equal(new URL(page.url()).searchParams.get("room"), room);
+  });
+
   test("only a submitted form counts, a reload keeps the room, and all figures fit on a phone", async (t) => {
     const page = await enter(t, three[0], "Ann", unique("room"));
     const room = unique("room");

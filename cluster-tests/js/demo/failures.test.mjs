@@ -8,6 +8,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import { fileURLToPath } from "node:url";
+import { Process } from "../../../workers/test/lib/cluster.mjs";
 import { trackStart } from "../../../workers/test/lib/starts.mjs";
 import { message, say, showsOnline, visit } from "../lib/demo-page.mjs";
 import { isFree } from "../lib/free-port.mjs";
@@ -141,6 +142,7 @@ describe("the demo", () => {
       await ann.locator("#events li", { hasText: "with the same socket" }).waitFor();
       assert.equal(await socketOf(ann), socket);
       assert.notEqual(await nodeOf(ann, "own"), doomed);
+      assert.ok((await fetch(await ann.getByRole("link").evaluate((link) => link.href))).ok, "a reload needs another address");
       assert.equal(await nodeOf(ann, "down"), doomed);
       assert.notEqual(await nodeOf(ann, "leader"), doomed);
       assert.ok((await ann.locator("#ticks .replayed").count()) >= 20);
@@ -185,10 +187,10 @@ describe("the demo", () => {
       const alive = survivor === "own" ? own : ids.find((id) => id !== own && id !== leader);
       const dead = ids.filter((id) => id !== alive);
       for (const id of dead) demo.signal(id, "SIGKILL");
-      await page.locator("#events li", { hasText: "Most nodes are down" }).waitFor();
-      for (const id of dead) await page.locator(`.tile:is(.down, .unknown)[data-node=${id}]`).waitFor();
-      assert.equal(await page.locator(".tile.leader").count(), 0);
       await page.locator("#state:not(.up)").waitFor();
+      await page.locator("#outage", { hasText: /Only 1 of 3 .* Start another node/ }).waitFor();
+      for (const id of dead) await page.locator(`.tile.down[data-node=${id}]`).waitFor();
+      await page.locator(`.tile.waiting[data-node=${alive}]`).waitFor();
       await say(page, "room", "Hello?");
       await page.locator("li.pending", { hasText: "Hello?" }).waitFor();
       assert.deepEqual(page.errors, []);
@@ -262,6 +264,26 @@ describe("the demo", () => {
     }
     const overflow = await page.evaluate(() => document.documentElement.scrollWidth - window.innerWidth);
     assert.equal(overflow, 0, "the page fits a phone");
+  });
+
+  test("under flotilla dev, a page that changes its room gets only the new room's messages", async (t) => {
+    const cwd = mkdtempSync(join(tmpdir(), "flotilla-demo-"));
+    const ports = ["listen", "admin", "push", "gateway"].flatMap((port) => ["--set", `${port}.address=127.0.0.1:0`]);
+    const dev = new Process(join(PROGRAMS, "flotilla"), ["dev", "--apps", "relay", ...ports], {}, { cwd });
+    t.after(() => dev.stop("SIGKILL").then(() => rmSync(cwd, { recursive: true })));
+    await dev.until("the start", () => dev.output.includes("ready for development"));
+    const url = `http://${JSON.parse(readFileSync(join(cwd, ".flotilla/addresses.json"), "utf8")).listen}`;
+    const context = await open(t);
+    const ann = await visit(context, url, { name: "Ann" });
+    const bob = await visit(context, url, { name: "Bob" });
+    await showsOnline(ann, ["Ann", "Bob"]);
+    await ann.fill("#room", "deck");
+    await ann.click("#who button");
+    await ann.locator("li.note", { hasText: "You are Ann in deck" }).waitFor();
+    await say(bob, "room", "Only for the lobby");
+    await say(bob, "user", "Only for Ann", "Ann");
+    await message(ann, "Only for Ann").waitFor();
+    assert.equal(await message(ann, "lobby").count(), 0);
   });
 
   test("a page leaves a node that stands still", async (t) => {

@@ -108,6 +108,9 @@ describe("the status page", () => {
     await page.locator("#chart").getByText("n3 lost").first().waitFor();
     assert.equal(await page.locator("#chart .band").count(), 3);
     await screenshot(page, "returned");
+
+    await n1.stop("SIGKILL");
+    await shows(page.locator("#findings"), RegExp(`admin ports: n2 at ${RegExp.escape(n2.addresses.admin)}`));
   });
 
   for (const isLeaderDown of [true, false]) {
@@ -123,11 +126,20 @@ describe("the status page", () => {
       await page.goto(urlOf(own));
       await shows(page.locator("#totals"), /Sockets\s+1\b/);
       await worker.stop("SIGKILL");
-      await shows(page.locator("#findings"), /has crashed or lost its link.*Its own output has the error/s);
+      await shows(page.locator("#findings"), /crashed or lost its link.*look for the error in the worker's log/s);
+      await shows(page.locator("#totals"), /Workers\s+0$/);
+      await shows(page.locator("#changes"), /The worker .* has disconnected/);
 
       await Promise.all(others.map((node) => node.stop("SIGKILL")));
-      await shows(page.locator(".finding:not(.minor)"), /^Problem\s+for a quorum, 1 of these voters must start[^\n]*$/);
-      await shows(page.locator("#totals"), /Sockets\s+0 last known/);
+      await shows(verdictOf(page), /^The service is down$/);
+      await shows(
+        page.locator(".finding:not(.minor)"),
+        /^Problem\s+the service is down .*\s+Start 1 of these nodes.*$/,
+      );
+      await shows(page.locator("#totals"), /Sockets\s+0 at n\d/);
+      await shows(cardOf(page, own.settings["node.name"]), /\b0\s+sockets/);
+      for (const { settings } of others) await shows(cardOf(page, settings["node.name"]), /–\s+sockets/);
+      await page.locator("#quorum-help").waitFor();
       await page.locator("#chart .gap").waitFor();
       assert.doesNotMatch(
         await page.locator("#summary, #nodes, #source").allInnerTexts().then(String),

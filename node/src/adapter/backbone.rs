@@ -13,7 +13,7 @@ use crate::adapter::{AdapterSettings, Cluster};
 use crate::net::{self, Incoming};
 use crate::raft::config::ClusterConfig;
 use crate::raft::{Options, Peer, Raft, RaftStartError};
-use crate::state::NodeStatus;
+use crate::state::{NodeStatus, Owner};
 
 /// The parts of a node that work with other nodes. Clones share the same parts.
 #[derive(Clone)]
@@ -94,6 +94,12 @@ impl Backbone {
         });
     }
 
+    fn note_last_heard(&self, &Member { node, incarnation, .. }: &Member) {
+        let Some(silence) = self.peers.silence_of(node) else { return };
+        let heard_ms = self.raft.now_ms().saturating_sub(silence.as_millis() as u64);
+        self.raft.history().note_lost_node(Owner { node, incarnation }, heard_ms);
+    }
+
     /// Keeps the links to other nodes in step with the replicated list of nodes.
     async fn watch_peers(self) {
         let (mut members, mut status) = (self.raft.peers(), self.raft.status());
@@ -104,6 +110,8 @@ impl Backbone {
             let nodes = members.borrow_and_update().clone();
             let name_of = |node| Some(&*nodes.iter().find(|peer| peer.owner.node == node)?.name);
             let alive: Vec<Member> = nodes.iter().filter_map(live_member).collect();
+            // This must precede `set_members`, which forgets the links of lost nodes.
+            known.iter().filter(|it| !alive.contains(it)).for_each(|it| self.note_last_heard(it));
             if let (Some(cluster_id), Some(incarnation)) =
                 (self.raft.cluster_id(), self.raft.incarnation())
             {

@@ -226,6 +226,13 @@ impl Cluster {
         self.adapters.read().expect("nothing panics while it holds the adapters").get(name).cloned()
     }
 
+    /// Counts the sockets that are connected to this node, whatever the replicated state has.
+    pub(crate) fn local_socket_count(&self) -> usize {
+        let adapters =
+            self.adapters.read().expect("nothing panics while it holds the adapters").clone();
+        adapters.values().map(|adapter| adapter.local_count()).sum()
+    }
+
     /// The first in the order of their names.
     pub(super) fn first_direct_namespace(&self) -> Option<Namespace> {
         let adapters = self.adapters.read().expect("nothing panics while it holds the adapters");

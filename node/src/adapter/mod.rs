@@ -49,7 +49,7 @@ pub use cluster::{AdapterSettings, Cluster};
 pub use local::Local;
 pub(crate) use local::connecting::PidBinding;
 pub(crate) use local::early_changes::EarlyChange;
-pub(crate) use local::ended_sockets::{EndedSocket, EndedSockets, Ending};
+pub(crate) use local::ended_sockets::{EndedSocket, Ending};
 pub use local::phase::Phase;
 pub use local::recipient::{Recipient, SocketHandler};
 pub use local::room_events::RoomEvent;

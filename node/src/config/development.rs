@@ -11,7 +11,8 @@ use super::places::{Override, Source};
 use super::setting_checks::SettingProblem;
 use super::sources::{Reader, merge_with};
 use super::{
-    Args, AuthConfig, ConfigError, DevMember, FullConfig, SettingsReport, TrialOptions, variables,
+    App, Args, AuthConfig, ConfigError, DevMember, FullConfig, SettingsReport, TrialOptions,
+    variables,
 };
 use crate::util::{random, system};
 
@@ -112,6 +113,8 @@ impl SettingsReport {
             trial,
         };
         let apps = if flags.no_workers { "push,admin" } else { "gateway,admin" };
+        let has_demo = own.config.base.apps.contains(&App::Relay);
+        let presence_rooms = if has_demo { "user:*,demo:online" } else { "user:*" };
         let presets = [
             (lacks("data_dir"), "data_dir", DEV_DIR.to_owned()),
             (lacks("apps"), "apps", apps.to_owned()),
@@ -120,7 +123,7 @@ impl SettingsReport {
             // A worker may stand at a breakpoint.
             (lacks("gateway.worker_timeout"), "gateway.worker_timeout", "1h".to_owned()),
             (lacks("push.address"), "push.address", "127.0.0.1:7001".to_owned()),
-            (adds_features && lacks("presence.rooms"), "presence.rooms", "user:*".to_owned()),
+            (adds_features && lacks("presence.rooms"), "presence.rooms", presence_rooms.to_owned()),
             (development.has_preset_log_filter, "log.filter", LOG_FILTER.to_owned()),
             (development.shows_password, "admin_ui.password_file", path(ADMIN_PASSWORD)),
             (development.has_preset_namespaces, "auth.namespaces", "*".to_owned()),

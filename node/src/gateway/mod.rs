@@ -141,7 +141,7 @@ pub(crate) struct Gateway {
     has_waited_in_vain: AtomicBool,
     waited_in_vain_at: Mutex<Option<Instant>>,
     /// When this node has lost its last workers, the newest first.
-    worker_losses: Mutex<Vec<Instant>>,
+    worker_losses: Mutex<Vec<(Instant, String)>>,
     /// See [`GatewayReport::last_loss`].
     last_loss: Mutex<Option<(Instant, String)>>,
     /// Cancelled when the workers must leave this node, because it stops.

@@ -19,10 +19,10 @@ use crate::util::lock::Lock as _;
 /// A client that was turned away counts as waiting for this long. Official clients retry sooner.
 const RETRY_TIME: Duration = Duration::from_secs(15);
 
-/// This many lost workers within the window cause a warning, as in the alert `FlotillaWorkersCrash`.
-const REPEATED_LOSSES: u64 = 3;
+/// A lost worker causes a warning for this long. The alert `FlotillaWorkersCrash` has the same window.
 const LOSS_WINDOW: Duration = Duration::from_secs(600);
 const MAX_KEPT_LOSSES: usize = 1000;
+const MAX_NAMED_LOSSES: usize = 3;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -40,6 +40,8 @@ pub(crate) struct GatewayReport {
     pub(crate) login_waits: Vec<(u64, Duration)>,
     /// The workers that this node has lost within `LOSS_WINDOW`.
     pub(crate) recent_losses: u64,
+    /// The age and the name of the latest ones. Nodes of release 0.2.0 send none.
+    pub(crate) lost_workers: Vec<(Duration, String)>,
     /// When this node has lost a worker, and its name, unless another worker has linked since.
     pub(crate) last_loss: Option<(Duration, String)>,
     /// The setting `gateway.one_process`.
@@ -66,15 +68,34 @@ impl GatewayReport {
         })
     }
 
+    pub(crate) fn count_losses(nodes: &[(String, Self)]) -> u64 {
+        nodes.iter().map(|(_, report)| report.recent_losses).sum()
+    }
+
+    /// Names the workers that were lost recently, even if others have replaced them.
     pub(crate) fn loss_warning(nodes: &[(String, Self)]) -> Option<String> {
-        let count: u64 = nodes.iter().map(|(_, report)| report.recent_losses).sum();
-        let minutes = LOSS_WINDOW.as_secs() / 60;
-        (count >= REPEATED_LOSSES).then(|| {
-            format!(
-                "workers have crashed or lost their link {count} times in {minutes} minutes; the \
-                 nodes log \"worker is lost\", and the workers' own logs have the error"
-            )
-        })
+        let mut lost = Vec::from_iter(nodes.iter().flat_map(|(_, report)| &report.lost_workers));
+        lost.sort();
+        let count = Self::count_losses(nodes);
+        let event = match (count, &lost[..]) {
+            (0, _) => return None,
+            (1, [(age, name)]) => {
+                format!("the worker {name:?} crashed or lost its link {}", time_ago(*age))
+            }
+            (1, _) => "a worker has crashed or lost its link".to_owned(),
+            _ => {
+                let latest = lost.iter().take(MAX_NAMED_LOSSES);
+                let latest = latest.map(|(age, name)| format!(", {name:?} {}", time_ago(*age)));
+                format!(
+                    "workers have crashed or lost their link {count} times in {} minutes{}",
+                    LOSS_WINDOW.as_secs() / 60,
+                    latest.collect::<String>().replacen(", ", ": ", 1)
+                )
+            }
+        };
+        Some(format!(
+            "{event}; look for the error in the worker's log, and check that it runs again"
+        ))
     }
 
     /// Names the worker or the node at which events wait. `nodes` has the name of each node.
@@ -119,9 +140,21 @@ impl Gateway {
         let mut workers = self.worker_reports();
         workers.sort_by(|one, other| one.name.cmp(&other.name));
         let is_recent = self.waited_in_vain_at.locked().is_some_and(|at| at.elapsed() < RETRY_TIME);
-        let recent_losses =
-            self.worker_losses.locked().partition_point(|at| at.elapsed() < LOSS_WINDOW) as u64;
         let last_loss = self.last_loss.locked().clone().map(|(at, name)| (at.elapsed(), name));
+        // Under `flotilla try`, a reloader such as nodemon kills the worker at each save. So a loss
+        // counts there only until the next worker arrives.
+        let mut lost_workers = match self.node.trial {
+            Some(_) => Vec::from_iter(last_loss.clone()),
+            None => self
+                .worker_losses
+                .locked()
+                .iter()
+                .map(|(at, name)| (at.elapsed(), name.clone()))
+                .collect(),
+        };
+        lost_workers.retain(|(age, _)| *age < LOSS_WINDOW);
+        let recent_losses = lost_workers.len() as u64;
+        lost_workers.truncate(MAX_NAMED_LOSSES);
         let expected = self.io.cluster().events.expected_wait(Instant::now());
         let mut waits = self.long_waits();
         waits.retain(|it| it.queued >= LONG_WAIT || it.answered > expected);
@@ -140,8 +173,8 @@ impl Gateway {
             waits,
             login_waits: login_waits.filter(|(_, wait)| *wait >= LONG_WAIT).collect(),
             has_turned_away: is_recent && cluster_workers == 0,
-            // A reloader such as nodemon kills the worker at each save.
-            recent_losses: if self.node.trial.is_some() { 0 } else { recent_losses },
+            recent_losses,
+            lost_workers,
             last_loss,
             has_one_process: self.config.one_process,
         }
@@ -199,9 +232,10 @@ impl Gateway {
 
     pub(super) fn count_lost_worker(&self, name: &str) {
         WORKERS_LOST.add(1);
-        *self.last_loss.locked() = Some((Instant::now(), name.chars().take(64).collect()));
+        let loss = (Instant::now(), name.chars().take(64).collect::<String>());
+        *self.last_loss.locked() = Some(loss.clone());
         let mut losses = self.worker_losses.locked();
-        losses.insert(0, Instant::now());
+        losses.insert(0, loss);
         losses.truncate(MAX_KEPT_LOSSES);
     }
 
@@ -216,9 +250,39 @@ impl Gateway {
     }
 }
 
+fn time_ago(age: Duration) -> String {
+    match age.as_secs() {
+        seconds @ ..120 => format!("{seconds} s ago"),
+        seconds => format!("{} minutes ago", seconds / 60),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_lost_worker_causes_a_warning_that_names_the_latest_ones() {
+        let node = |recent_losses, lost: &[(u64, &str)]| {
+            let lost =
+                lost.iter().map(|(age, name)| (Duration::from_secs(*age), (*name).to_owned()));
+            let report =
+                GatewayReport { recent_losses, lost_workers: lost.collect(), ..Default::default() };
+            (String::new(), report)
+        };
+        let warning = |nodes: &[(String, GatewayReport)]| {
+            Some(GatewayReport::loss_warning(nodes)?.split(';').next()?.to_owned())
+        };
+        assert_eq!(warning(&[node(0, &[])]), None);
+        assert_eq!(
+            warning(&[node(0, &[]), node(1, &[(7, "a")])]).unwrap(),
+            r#"the worker "a" crashed or lost its link 7 s ago"#
+        );
+        assert_eq!(
+            warning(&[node(1, &[(200, "a")]), node(1, &[(7, "b")]), node(2, &[])]).unwrap(),
+            r#"workers have crashed or lost their link 4 times in 10 minutes: "b" 7 s ago, "a" 3 minutes ago"#
+        );
+    }
 
     #[test]
     fn worker_is_named_unless_the_time_is_lost_on_the_way() {

@@ -13,7 +13,7 @@ pub(crate) struct WorkerReport {
     pub(crate) package: Option<String>,
     /// Its sockets at all nodes.
     pub(crate) sockets: u64,
-    /// The frames for the worker that it has not handled.
+    /// The frames about clients, such as their events, that the worker has not handled.
     pub(crate) unhandled_frames: u64,
     /// The emits and acks that wait inside the worker, by its own report.
     pub(crate) backlog_bytes: u64,

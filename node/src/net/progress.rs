@@ -75,6 +75,11 @@ impl Progress {
         self.times().heard.is_some_and(|last| last.elapsed() < time)
     }
 
+    /// The time since the last bytes arrived.
+    pub(crate) fn silence(&self) -> Option<Duration> {
+        Some(self.times().heard?.elapsed())
+    }
+
     /// How long no bytes had arrived before the last ones.
     pub(crate) fn last_gap(&self) -> Option<Duration> {
         let times = self.times();

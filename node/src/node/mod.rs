@@ -275,6 +275,7 @@ impl Node {
         let monitor = ServiceMonitor::start(
             self.io.cluster(),
             name,
+            self.addresses.admin.port(),
             self.gateway.clone(),
             events,
             move || admin_view.table_usage(),

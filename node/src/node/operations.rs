@@ -50,28 +50,43 @@ impl Operations for NodeOperations {
                 VOTER.clone_into(&mut leader.role);
             }
         }
-        let leader = members.iter().find(|member| member.role == LEADER);
+        let leader = members.iter().find(|member| member.role == LEADER).map(|it| it.name.clone());
+        if leader.is_none()
+            && let Some(own) = members.iter_mut().find(|member| member.id == raft.node_id())
+        {
+            // The replicated state does not change without a leader.
+            own.sockets = self.admin_view.backbone.cluster.local_socket_count();
+        }
         let readiness = self.admin_view.readiness();
         let mut report = ClusterReport {
             node: self.name.clone(),
             ready: readiness.is_ok(),
             clients: self.admin_view.transport.connection_count(),
             feature_level: stats.feature_level,
-            leader: leader.map(|leader| leader.name.clone()),
+            leader,
             members,
             problems: Vec::new(),
         };
         let (mut findings, mut others) = (raft.wait_reasons(), raft.findings());
         others.retain(|other| !findings.contains(other));
         findings.extend(others);
-        report.problems = problems(&report, readiness.err(), findings, &raft.catching_up(), &stats);
+        let missing = missing_voters(&report.members, &raft.running_members());
+        let missing = missing.filter(|_| !raft.has_withdrawn());
+        report.problems = match &missing {
+            Some(instruction) if report.leader.is_none() => {
+                outage(&report.node, instruction, readiness.err().as_deref(), findings)
+            }
+            _ => problems(&report, readiness.err(), findings, &raft.catching_up(), &stats),
+        };
         report.problems.extend(self.admin_view.keys_status().problem(&self.name));
         report.problems.extend(presence::backlog_problem(&view.presence().queue, raft.now_ms()));
         if raft.has_withdrawn() {
             // The other problems only come from its outdated view of the cluster.
             report.problems.truncate(1);
-        } else if let Some(instruction) = missing_voters(&report.members, &raft.running_members()) {
-            report.problems.insert(0, instruction);
+        } else if let Some(instruction) = missing.filter(|_| report.leader.is_some()) {
+            let problem =
+                format!("{} reaches no majority of the voting nodes. {instruction}", self.name);
+            report.problems.insert(0, problem);
         }
         report
     }
@@ -165,6 +180,7 @@ fn member_report(
         id: member.node,
         name: member.name,
         address: member.address,
+        admin_port: None,
         version: row.map(|row| row.up.version.to_string()).unwrap_or_default(),
         role: role.to_owned(),
         state: state.to_owned(),
@@ -183,6 +199,24 @@ fn find(members: &[GroupMember], wanted: &str) -> Result<NodeId, String> {
         [] => Err(format!("{wanted:?} is neither the name nor the id of a member")),
         _ => Err(format!("{wanted} is the name of the members {found:?}: send an id")),
     }
+}
+
+/// Describes the loss of the quorum as one problem, and adds only what does not follow from it.
+fn outage(
+    node: &str,
+    instruction: &str,
+    unready: Option<&str>,
+    findings: Vec<String>,
+) -> Vec<String> {
+    let problem = format!(
+        "the service is down at {node}, because it reaches no majority of the voting nodes. \
+         {instruction}"
+    );
+    let reason = unready.filter(|reason| *reason != "no quorum");
+    let reason = reason.map(|reason| reason.trim_start_matches("no quorum; "));
+    let reason = reason.filter(|reason| findings.iter().all(|finding| finding != reason));
+    let unready = reason.map(|reason| format!("{node} accepts no clients: {reason}"));
+    [problem].into_iter().chain(unready).chain(findings).collect()
 }
 
 /// Lists what is wrong, the most important first. `unready` is the reason why the node accepts no
@@ -301,10 +335,10 @@ fn missing_voters(members: &[MemberReport], running: &BTreeSet<NodeId>) -> Optio
     };
     let missing = names(voters().filter(|member| !runs(member)).collect());
     let mut text =
-        format!("for a quorum, {needed} of these voters must start or become reachable: {missing}");
+        format!("Start {needed} of these nodes, or repair the network to them: {missing}");
     let waiting = names(members.iter().filter(runs).filter(|it| !is_reachable(it)).collect());
     if !waiting.is_empty() {
-        text += &format!(". These nodes run, and only wait for the quorum: {waiting}");
+        text += &format!(". These nodes are running, and only wait for the others: {waiting}");
     }
     Some(text)
 }
@@ -425,11 +459,23 @@ mod tests {
         ];
         assert_eq!(
             missing_voters(&members, &[2, 3].into()).unwrap(),
-            "for a quorum, 1 of these voters must start or become reachable: n4, n5. These nodes \
-             run, and only wait for the quorum: n2, n3"
+            "Start 1 of these nodes, or repair the network to them: n4, n5. These nodes are \
+             running, and only wait for the others: n2, n3"
         );
         assert_eq!(missing_voters(&members, &[3, 4].into()), None);
         assert_eq!(missing_voters(&[], &BTreeSet::new()), None);
+    }
+
+    #[test]
+    fn outage_is_one_problem_unless_it_has_another_cause() {
+        let describe = |unready: &str, findings: &[&str]| {
+            let findings = findings.iter().map(|it| (*it).to_owned()).collect();
+            outage("n1", "Start n2", Some(unready), findings)
+        };
+        let down = "the service is down at n1, because it reaches no majority of the voting nodes. Start n2";
+        assert_eq!(describe("no quorum", &[]), [down]);
+        assert_eq!(describe("no quorum; wrong clock", &["wrong clock"]), [down, "wrong clock"]);
+        assert_eq!(describe("hung disk", &[]), [down, "n1 accepts no clients: hung disk"]);
     }
 
     #[test]

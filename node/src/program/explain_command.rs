@@ -1,4 +1,4 @@
-//! The command `explain`, which says whom an emit would reach, and which sockets have ended.
+//! The command `explain`, which says whom an emit would reach, and who has missed earlier ones.
 
 use std::io;
 
@@ -8,7 +8,10 @@ use serde_json::{Value, json};
 use super::admin_commands::{AdminClient, Configure};
 use super::terminal::{Failure, print_escaped};
 use crate::config::AskedNode;
-use crate::operations::diagnostics::{ExplainRequest, Explanation, History, PastSocket, Subject};
+use crate::operations::diagnostics::{
+    Coverage, ExplainRequest, Explanation, History, NODE_LOST, PastEmit, PastSocket, Recovery,
+    Subject,
+};
 
 #[derive(clap::Args)]
 #[command(after_help = "Example:\n  flotilla explain '{\"rooms\": [\"news\"]}' --user 7")]
@@ -74,23 +77,73 @@ fn describe(explanation: &Explanation, who: &str) -> Vec<String> {
     lines
 }
 
-fn describe_history(History { sockets, matching, nodes, notes }: &History) -> Vec<String> {
+fn describe_history(history: &History) -> Vec<String> {
+    let History { sockets, matching, emits, matching_emits, notes, .. } = history;
+    let unlisted = |all: usize, listed: usize| {
+        (listed < all).then(|| format!("- {} more are not listed", all - listed))
+    };
     let mut lines = vec![String::new(), format!("Ended sockets that match: {matching}")];
     lines.extend(sockets.iter().flat_map(describe_end));
-    if sockets.len() < *matching {
-        lines.push(format!("- {} more are not listed", matching - sockets.len()));
+    lines.extend(unlisted(*matching, sockets.len()));
+    if history.nodes.iter().any(|node| node.emits_since.is_some()) {
+        lines.push(format!("Emits that found no socket: {matching_emits}"));
+        lines.extend(emits.iter().map(describe_emit));
+        lines.extend(unlisted(*matching_emits, emits.len()));
     }
     lines.extend(notes.iter().map(|note| format!("- {note}")));
-    let covered =
-        nodes.iter().filter_map(|it| Some(format!("{} at {}", it.since.as_ref()?, it.node)));
-    lines.push(format!("The history goes back to {}.", Vec::from_iter(covered).join(", ")));
-    lines.extend(nodes.iter().filter_map(|it| {
-        Some(format!("The history of {} is missing: it {}.", it.node, it.missing.as_ref()?))
-    }));
+    lines.push(String::new());
+    lines.extend(describe_coverage(history));
     lines
 }
 
-fn describe_end(socket: &PastSocket) -> [String; 2] {
+fn describe_coverage(History { nodes, logged_since, .. }: &History) -> Vec<String> {
+    let times = |since: fn(&Coverage) -> Option<&String>| {
+        let times = nodes.iter().filter_map(|it| Some(format!("{} at {}", since(it)?, it.node)));
+        Some(Vec::from_iter(times).join(", ")).filter(|list| !list.is_empty())
+    };
+    let mut lines = Vec::new();
+    lines.extend(
+        times(|it| it.since.as_ref()).map(|list| format!("The history goes back to {list}.")),
+    );
+    lines.extend(nodes.iter().filter_map(|it| {
+        Some(format!("The history of {} is missing: it {}.", it.node, it.missing.as_ref()?))
+    }));
+    lines.extend(logged_since.iter().map(|since| {
+        format!("The sockets of nodes that are down or have restarted are known back to {since}.")
+    }));
+    let of_emits = times(|it| it.emits_since.as_ref());
+    lines.extend(of_emits.map(|list| format!("Emits are known back to {list}.")));
+    lines
+}
+
+fn describe_emit(emit: &PastEmit) -> String {
+    let PastEmit { node, namespace, event, to, first_at, last_at, count } = emit;
+    let repeats =
+        if *count > 1 { format!(", {count} times until {last_at}") } else { String::new() };
+    format!("- {first_at} {event} to {to} in namespace {namespace}, sent by {node}{repeats}")
+}
+
+/// Says in which interval the client of an ended socket has missed emits.
+fn describe_loss(socket: &PastSocket) -> String {
+    let start = match (&socket.node_silent_since, socket.reason.as_deref()) {
+        (Some(silent_since), _) => format!("about {silent_since}"),
+        (None, Some(NODE_LOST)) => format!("some seconds before {}", socket.ended_at),
+        (None, Some("ping timeout")) => format!("its last heartbeat before {}", socket.ended_at),
+        (None, _) => socket.ended_at.clone(),
+    };
+    match (socket.recovery, &socket.user_returned_at) {
+        (Recovery::Done, _) => "The client has recovered this socket.".to_owned(),
+        (Recovery::Possible, None) => {
+            format!("It gets the emits since {start} only if it recovers.")
+        }
+        (Recovery::None | Recovery::Possible, Some(returned_at)) => {
+            format!("It missed the emits from {start} until the user reconnected at {returned_at}.")
+        }
+        (Recovery::None, None) => format!("It missed the emits since {start}."),
+    }
+}
+
+fn describe_end(socket: &PastSocket) -> [String; 3] {
     let PastSocket { id, node, namespace, rooms, ended_at, .. } = socket;
     let reason = socket.reason.as_deref().unwrap_or("no reason is recorded");
     let cause = socket.cause.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default();
@@ -100,5 +153,6 @@ fn describe_end(socket: &PastSocket) -> [String; 2] {
     [
         format!("- {ended_at} {id} at {node}: {reason}{cause}"),
         format!("  {since}{user}namespace {namespace}, rooms {rooms}"),
+        format!("  {}", describe_loss(socket)),
     ]
 }

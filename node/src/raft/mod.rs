@@ -58,6 +58,7 @@ use storage::Storage;
 pub use apply::apply_outputs::Peer;
 pub(crate) use apply::delivery_batch::UnhandledBatches;
 pub(crate) use apply::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent};
+pub(crate) use apply::log_history::{LogHistory, UnheardEmit};
 pub(crate) use apply::packet_states::PacketState;
 pub(crate) use apply::recent_reconnects::{NewSocket, RecentReconnects, ShownToken};
 pub(crate) use base::cluster_clock::Clock;
@@ -181,6 +182,15 @@ impl Raft {
     /// Asks for the state at the log position of a packet that this node is about to propose.
     pub(crate) fn request_packet_state(&self, packet: &crate::state::Packet) -> PacketState {
         self.shared.outputs.packet_states.request(packet)
+    }
+
+    pub(crate) fn history(&self) -> &LogHistory {
+        &self.shared.outputs.history
+    }
+
+    /// Tells the history of a packet that a single node has delivered without the log.
+    pub(crate) fn note_unlogged_packet(&self, packet: &crate::state::Packet) {
+        self.history().add_unlogged(&self.shared.view, packet, || self.now_ms());
     }
 
     /// The calls of `reconnect` that this node has applied lately.

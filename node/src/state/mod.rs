@@ -38,6 +38,7 @@ pub(crate) use apply::effect::Recovered;
 pub(crate) use apply::effect::{CloseMotive, MissedDisconnect, ReconnectCall};
 pub(crate) use apply::effect::{Effect, Effects};
 pub(crate) use apply::socket_changes::RoomAction;
+pub(crate) use apply::socket_ends::{LoggedCause, LoggedEnd};
 pub use apply::{Applied, Verdict};
 pub(crate) use callers::Caller;
 pub(crate) use change::Login;
@@ -108,6 +109,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use apply::socket_ends::EntryEnds;
 use nodes::{EndedIncarnation, NodeTable};
 use once_keys::OnceKeys;
 use presence::Presence;
@@ -152,6 +154,7 @@ pub struct State {
     callers: callers::Callers,
     presence: Presence,
     applied: AppliedCounts,
+    entry_ends: EntryEnds,
 }
 
 /// How many changes of each kind were applied. An array of this length has no `Default`.

@@ -37,6 +37,10 @@ io.on("connection", (socket) => {
       if (!skipsAck) ack();
     });
   }
+  socket.on("notify", (user, event, ack) => {
+    io.to(`user:${user}`).emit(event, "private");
+    ack();
+  });
   socket.on("typing", () => {});
   socket.on("kick", () => socket.disconnect());
   socket.on("crash", () => {

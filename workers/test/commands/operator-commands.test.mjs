@@ -141,6 +141,9 @@ test("a client without a worker is a problem, whether the last worker was lost o
     await untilStatus(/Problems:\n- n2 has no worker/, 1);
     const { degraded, warnings } = await node.status();
     const hasCrashed = signal === "SIGKILL";
-    assert.deepEqual([degraded, /has crashed/.test(warnings.join())], [hasCrashed, hasCrashed]);
+    assert.deepEqual(
+      [degraded, /no worker is connected, because .* crashed/.test(warnings.join())],
+      [hasCrashed, hasCrashed],
+    );
   }
 });

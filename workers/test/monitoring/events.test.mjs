@@ -164,6 +164,7 @@ test("explain lists the ended sockets of all nodes, and names the nodes that it 
   assert.match(text, /goes back to \S+ at n1, \S+ at n2, \S+ at n3\./);
   assert.doesNotMatch(text, /It would|private|is missing/);
   assert.match(await explain({ rooms: ["user:8"] }), /match: 1\n.*server namespace disconnect/);
+  assert.equal((await history({ rooms: ["user:7"] })).sockets[0].recovery, "possible");
   assert.equal((await history({ namespace: "/other", rooms: ["all"] })).matching, 0);
   for (const flag of ["--user=7", `--socket=${id}`]) {
     const { sockets } = await history({ rooms: ["all"] }, flag);
@@ -171,5 +172,90 @@ test("explain lists the ended sockets of all nodes, and names the nodes that it 
   }
 
   await edge.stop("SIGKILL");
-  assert.match(await explain({ rooms: ["user:7"] }), /The history of n2 is missing/);
+  await until("a leader", async () => (await asked.status()).leader?.match(/n[13]/));
+  const afterCrash = await explain({ rooms: ["user:8"] });
+  assert.match(afterCrash, /match: 1\n- \S+Z \S+ at n2: disconnected .*\n.*"user:8"/);
+  assert.match(afterCrash, /The history of n2 is missing/);
+});
+
+for (const [signal, reason] of [
+  ["SIGKILL", "node lost"],
+  ["SIGTERM", "server shutting down"],
+]) {
+  test(`explain says which emits a user has missed while its node was down after ${signal}`, async (t) => {
+    const cluster = await startCluster(t, 3, { "cluster.lease": "4s" });
+    const [home, edge, sender] = cluster.nodes;
+    await startWorker(cluster, "js");
+    const explain = (node, ...flags) => run(node, "explain", '{"rooms": ["user:7"]}', "--user", "7", ...flags);
+    const history = async (node) => JSON.parse(await explain(node, "--json")).history;
+    const login = async (node, user) => {
+      const client = await connect(t, node.url, { auth: { user } });
+      await ask(client, "save", {});
+      return client;
+    };
+    const colleague = await login(sender, 8);
+    const { id } = await login(edge, 7);
+    await ask(colleague, "notify", 7, "delivered");
+
+    const stoppedAt = new Date().toISOString();
+    await edge.stop(signal);
+    await until("the end of the socket", async () => {
+      const { leader, members } = await home.status();
+      return leader && members.every(({ name, sockets }) => name !== "n2" || sockets === 0);
+    });
+    await ask(colleague, "notify", 7, "lost");
+    await ask(colleague, "notify", 7, "lost");
+    const restarted = await cluster.resume(edge);
+    const returnedAt = new Date().toISOString();
+    await login(sender, 7);
+    await ask(colleague, "notify", 7, "delivered");
+
+    for (const node of [restarted, sender]) {
+      const { sockets, matching, emits } = await history(node);
+      const [socket] = sockets;
+      assert.deepEqual([matching, socket.id, socket.node, socket.reason], [1, id, "n2", reason]);
+      assert.ok(socket.ended_at >= stoppedAt && socket.user_returned_at >= returnedAt, JSON.stringify(socket));
+      if (signal === "SIGKILL") assert.ok(socket.node_silent_since < socket.ended_at, JSON.stringify(socket));
+      assert.deepEqual(
+        emits.map(({ node, event, count }) => [node, event, count]),
+        [["n1", "lost", 2]],
+      );
+    }
+    const text = await explain(home);
+    assert.match(text, /It missed the emits from .*Z until the user reconnected at \S+Z\./);
+    assert.match(text, /"lost" to \{"rooms":\["user:7"\]\} .* 2 times[^]*have restarted are known back to \S+Z/);
+    assert.doesNotMatch(text, /private/);
+  });
+}
+
+test("a single node records its emits to empty rooms, although they skip the log", async (t) => {
+  const cluster = await startCluster(t, 1);
+  const [node] = cluster.nodes;
+  await startWorker(cluster, "js");
+  const client = await connect(t, node.url, { auth: { user: 7 } });
+  for (const user of [7, 8]) await ask(client, "notify", user, "note");
+  assert.match(await run(node, "explain", '{"rooms": ["user:7"]}'), /found no socket: 0\n/);
+  assert.match(await run(node, "explain", '{"rooms": ["user:8"]}'), /found no socket: 1\n- \S+Z "note"/);
+});
+
+test("the status adds up the failures of all nodes, and names a crashed worker that was replaced", async (t) => {
+  const cluster = await startCluster(t, 3);
+  const [node] = cluster.nodes;
+  const worker = await startWorker(cluster, "js");
+  const warns = (pattern) => {
+    const read = async () => (await node.status()).warnings.join("\n");
+    return until(`the warning ${pattern}`, async () => pattern.test(await read()), read);
+  };
+  for (const { url } of cluster.nodes) {
+    const client = await connect(t, url);
+    for (let count = 0; count < 4; count++) client.emit("save", { fails: true });
+  }
+  await warns(/handlers fail for "save" \(12 recent events\)/);
+
+  const [{ name }] = (await node.status()).workers;
+  await worker.stop("SIGKILL");
+  await untilWorkers(cluster.nodes, 0);
+  await startWorker(cluster, "js");
+  await warns(RegExp(`^the worker "${RegExp.escape(name)}" crashed .*; look for the error`, "m"));
+  assert.equal((await node.status()).degraded, false);
 });

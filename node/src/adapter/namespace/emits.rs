@@ -300,6 +300,7 @@ impl Adapter {
             flags: EmitFlags::of_packet(packet),
             requester,
         });
+        raft.note_unlogged_packet(packet);
         drop(delivery_lock);
         true
     }

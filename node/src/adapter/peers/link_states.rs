@@ -59,6 +59,10 @@ impl Peers {
         self.was_heard_within(node, SILENCE)
     }
 
+    pub(crate) fn silence_of(&self, node: NodeId) -> Option<Duration> {
+        self.0.arriving.load().get(&node)?.progress.silence()
+    }
+
     pub(crate) fn was_heard_within(&self, node: NodeId, time: Duration) -> bool {
         self.0.arriving.load().get(&node).is_some_and(|it| it.progress.was_heard_within(time))
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::recent_share::RecentShare;
+use super::recent_share::{RecentShare, Share, is_excessive};
 use super::sender::{EndedSockets, Sender, count_distinct};
 use super::visitor::Visitor;
 
@@ -126,8 +126,15 @@ impl Logins {
 
     /// The number of recent failures of `connection` handlers, if they are too many.
     pub(super) fn failures(&self, now: Instant) -> Option<u64> {
+        self.failure_share(now)
+            .filter(|it| is_excessive(it.affected, it.total))
+            .map(|it| it.affected)
+    }
+
+    /// The same failures, even if they are too few for a finding.
+    pub(super) fn failure_share(&self, now: Instant) -> Option<Share> {
         let has_failed_after_login = self.handler_failed_at.is_some_and(|at| now - at < MEMORY);
-        self.failure_share.excess(now).filter(|_| has_failed_after_login || self.failed.are_many())
+        self.failure_share.share(now).filter(|_| has_failed_after_login || self.failed.are_many())
     }
 }
 

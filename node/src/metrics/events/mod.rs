@@ -39,6 +39,7 @@ use counts::NameSample;
 use logins::Logins;
 use namespace_logins::NamespaceLogins;
 use profile::Profile;
+use recent_share::{Share, is_excessive};
 use sender::EndedSockets;
 use series::{EventSeries, write_logins, write_series};
 use shard::Shard;
@@ -65,6 +66,34 @@ pub(crate) struct Finding {
     pub(crate) symptom: Symptom,
     /// How many recent events have the symptom.
     pub(crate) count: u64,
+}
+
+/// One node's recent events with a symptom. They may be too few for a [`Finding`] of that node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Tally {
+    event: String,
+    symptom: Symptom,
+    affected: u64,
+    /// Also counts the events without the symptom.
+    total: u64,
+}
+
+impl Tally {
+    /// Adds up the tallies of all nodes. A sum that is large enough replaces the nodes' own findings.
+    pub(crate) fn add_to_findings(tallies: &[Self], findings: &mut Vec<Finding>) {
+        let mut sums = BTreeMap::<(&str, Symptom), (u64, u64)>::new();
+        for tally in tallies {
+            let (affected, total) = sums.entry((&tally.event, tally.symptom)).or_default();
+            *affected += tally.affected;
+            *total += tally.total;
+        }
+        for ((event, symptom), (affected, total)) in sums {
+            if is_excessive(affected, total) {
+                findings.retain(|it| it.event != event || it.symptom != symptom);
+                findings.push(Finding { event: event.to_owned(), symptom, count: affected });
+            }
+        }
+    }
 }
 
 /// The arguments `socket` are those of [`Sender`].
@@ -274,6 +303,24 @@ impl EventMonitor {
             Some(Finding { event: CONNECT_EVENT.to_owned(), symptom, count: count? })
         };
         of_logins.into_iter().filter_map(finding).chain(findings).collect()
+    }
+
+    /// The tallies at the last collection. Those with the most affected events come first.
+    pub(crate) fn tallies(&self, now: Instant) -> Vec<Tally> {
+        let mut tallies = Vec::new();
+        let mut add = |event: &str, symptom, Share { affected, total, .. }| {
+            if affected > 0 {
+                tallies.push(Tally { event: event.to_owned(), symptom, affected, total });
+            }
+        };
+        for (name, profile) in &self.collected.locked().profiles {
+            profile.shares(now).for_each(|(symptom, share)| add(name, symptom, share));
+        }
+        if let Some(share) = self.logins.locked().failure_share(now) {
+            add(CONNECT_EVENT, Symptom::FailingConnections, share);
+        }
+        tallies.sort_by_key(|tally| Reverse(tally.affected));
+        tallies
     }
 
     /// The longest normal wait for listed events that are slow by design. Usually zero.

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::counts::{EventCounts, NameSample};
 use super::failed_clients::FailedClients;
-use super::recent_share::{MIN_AFFECTED, MIN_PERCENT, RecentShare, WINDOW};
+use super::recent_share::{MIN_AFFECTED, MIN_PERCENT, RecentShare, Share, WINDOW};
 use super::sender::{EndedSockets, count_clients, count_distinct};
 use super::visitor::PublicAddress;
 
@@ -207,6 +207,16 @@ impl Profile {
         let waiting = if self.stuck >= MIN_AFFECTED { self.stuck_clients } else { 0 };
         let given_up = self.missed.excess(now).map_or(0, |_| self.given_up.len() as u64);
         if is_reliable { count_clients(waiting, given_up) } else { 0 }
+    }
+
+    /// The recent events with each symptom, even if they are too few for a finding.
+    pub(super) fn shares(&self, now: Instant) -> impl Iterator<Item = (Symptom, Share)> {
+        let all = [
+            (Symptom::Failing, &self.failed),
+            (Symptom::MissingAcks, &self.missed),
+            (Symptom::SlowAcks, &self.slow),
+        ];
+        all.into_iter().filter_map(move |(symptom, recent)| Some((symptom, recent.share(now)?)))
     }
 
     /// Each symptom, with the number of recent events that have it.

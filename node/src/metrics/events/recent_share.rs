@@ -32,6 +32,10 @@ struct Second {
     total: u64,
 }
 
+pub(super) fn is_excessive(affected: u64, total: u64) -> bool {
+    affected >= MIN_AFFECTED && affected * 100 >= total * MIN_PERCENT
+}
+
 impl RecentShare {
     pub(super) fn add(&mut self, affected: u64, total: u64, now: Instant) {
         if affected + total == 0 {
@@ -55,8 +59,7 @@ impl RecentShare {
     }
 
     pub(super) fn excessive_share(&self, now: Instant) -> Option<Share> {
-        self.share(now)
-            .filter(|it| it.affected >= MIN_AFFECTED && it.affected * 100 >= it.total * MIN_PERCENT)
+        self.share(now).filter(|it| is_excessive(it.affected, it.total))
     }
 
     pub(super) fn share(&self, now: Instant) -> Option<Share> {

@@ -440,3 +440,23 @@ fn only_listed_names_are_labels() {
         assert!(text.lines().any(|written| written == line), "{line} in\n{text}");
     }
 }
+
+#[test]
+fn failures_that_are_too_few_at_each_node_count_together_until_they_expire() {
+    let mut nodes = [(); 3].map(|()| Traffic::new());
+    let counts = |nodes: &[Traffic]| {
+        let tallies = Vec::from_iter(nodes.iter().flat_map(|it| it.monitor.tallies(it.now)));
+        let mut findings = Vec::from_iter(nodes.iter().flat_map(|it| it.monitor.findings(it.now)));
+        Tally::add_to_findings(&tallies, &mut findings);
+        Vec::from_iter(findings.into_iter().map(|it| (it.event, it.count)))
+    };
+    for node in &mut nodes {
+        let rarely_failing = [vec![("load", AckAfter(0)); 9], vec![("load", ErrorAck)]].concat();
+        assert_eq!(node.play(4, &[&rarely_failing[..], &[("save", ErrorAck)]].concat()), []);
+    }
+    assert_eq!(counts(&nodes), [("save".to_owned(), 12)]);
+    assert_eq!(nodes[0].play(1, &[("save", ErrorAck)]), [Failing]);
+    assert_eq!(counts(&nodes), [("save".to_owned(), 13)]);
+    nodes.iter_mut().for_each(|node| drop(node.play(31, &[])));
+    assert_eq!(counts(&nodes), []);
+}

@@ -14,6 +14,8 @@ pub(crate) struct StatusReport {
     pub(crate) warnings: Vec<String>,
     /// Whether a warning is about workers or the webhook, so that clients may notice it.
     pub(crate) degraded: bool,
+    /// Whether the nodes accept workers.
+    pub(crate) has_gateway: bool,
     pub(crate) workers: Vec<WorkerStatus>,
     /// For each node whose workers are not listed, the reason.
     pub(crate) workers_unknown: Vec<String>,
@@ -46,6 +48,8 @@ pub(crate) struct MemberReport {
     pub(crate) id: u64,
     /// `host:port` for other nodes.
     pub(crate) address: String,
+    /// `None` unless the member has responded.
+    pub(crate) admin_port: Option<u16>,
     pub(crate) version: String,
     /// `leader`, `voter` or `learner`.
     pub(crate) role: String,

@@ -326,10 +326,14 @@ impl Admin {
         };
         let mut cluster = operations.report();
         cluster.problems.extend(services.problems);
+        for member in &mut cluster.members {
+            member.admin_port = services.admin_ports.get(&member.id).copied();
+        }
         let report = StatusReport {
             cluster,
             degraded: !services.warnings.is_empty(),
             warnings: [services.warnings, services.table_warnings].concat(),
+            has_gateway: services.has_gateway,
             workers: services.workers,
             workers_unknown: services.workers_unknown,
         };

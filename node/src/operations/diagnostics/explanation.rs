@@ -32,7 +32,7 @@ pub(crate) struct Explanation {
     /// The nodes cannot tell which sockets the user has, so `reached` means nothing.
     #[serde(default)]
     pub(crate) user_unknown: bool,
-    /// The ended sockets. `None` if the request names no room, user or socket.
+    /// The ended sockets and past emits. `None` if the request names no room, user or socket.
     pub(crate) history: Option<History>,
 }
 

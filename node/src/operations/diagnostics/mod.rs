@@ -2,7 +2,8 @@
 //!
 //! - `secret_names`, `redaction`: hide credentials, and shorten what clients have chosen
 //! - `subject`: the user, room or socket that an operator asks about
-//! - `history`: the sockets that have ended on any node
+//! - `history_query`: searches one node's ended sockets, and its emits to empty rooms
+//! - `history`: merges those of all nodes
 //! - `explanation`: whom a target reaches, and why not. No I/O
 //! - `verdict`: whom an emit has reached
 //! - `recording`: the lines of one watch on one node
@@ -19,6 +20,7 @@ mod all_sockets;
 mod event_warnings;
 mod explanation;
 mod history;
+mod history_query;
 mod recorder;
 mod recording;
 mod redaction;
@@ -40,20 +42,18 @@ use crate::push;
 use crate::raft::Status;
 use crate::server::Io;
 use crate::state::NodeId;
-use history::HistoryQuery;
+use history_query::{HistoryQuery, HistorySearch};
 use recorder::Recorder;
 
 pub(crate) use explanation::Explanation;
-pub(crate) use history::{History, PastSocket};
+pub(crate) use history::{Coverage, History};
+pub(crate) use history_query::{NODE_LOST, PastEmit, PastSocket, Recovery};
 pub(crate) use recording::{NodeLines, WatchFilter, WatchRequest, timestamp};
 pub(crate) use service_status::{ServiceMonitor, ServiceStatus, WorkerStatus};
 pub(crate) use subject::Subject;
 
 /// How long a silent node delays the lines of the others.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How long a silent node delays an explanation.
-const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
 
 const WATCH: NodeCall<WatchRequest, Result<NodeLines, String>> = NodeCall::new(",watch", "watch");
 
@@ -81,6 +81,7 @@ pub(crate) struct Diagnostics {
     io: Io,
     /// The cluster has only weak references.
     _recorder: Arc<Recorder>,
+    _history: Arc<HistorySearch>,
 }
 
 impl Diagnostics {
@@ -88,8 +89,7 @@ impl Diagnostics {
     pub(crate) fn new(io: &Io, has_admin_ui: bool, logs_unheard: bool) -> Self {
         let recorder = Recorder::start(io, has_admin_ui, logs_unheard);
         io.cluster().register(&WATCH, &recorder, Recorder::poll);
-        history::answer_other_nodes(io.cluster());
-        Self { io: io.clone(), _recorder: recorder }
+        Self { io: io.clone(), _recorder: recorder, _history: HistorySearch::start(io) }
     }
 
     pub(crate) async fn explain(&self, body: &[u8]) -> Result<String, String> {
@@ -114,7 +114,8 @@ impl Diagnostics {
             None => Explanation::of_empty_rooms(),
         });
         let mut explanation = explained.await.map_err(|error| error.to_string())?;
-        explanation.history = query.ask(self.io.cluster(), HISTORY_TIMEOUT).await;
+        let ids = Vec::from_iter(explanation.sockets.iter().map(|socket| socket.id.clone()));
+        explanation.history = History::collect(self.io.cluster(), &query, &ids).await;
         explanation.notes.extend(refusals);
         if is_volatile {
             explanation.notes.push("a volatile emit skips clients that are not ready".to_owned());

@@ -1,5 +1,6 @@
 //! Collects the workers, the webhook's queue and the full tables of all nodes, for `/status`.
 
+use std::collections::BTreeMap;
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,16 +14,20 @@ use super::silent_nodes::SilentNodes;
 use crate::adapter::{CallFailure, Cluster, NodeCall};
 use crate::gateway::{Gateway, GatewayReport, WorkerReport};
 use crate::metrics::TableUsage;
-use crate::metrics::events::Finding;
+use crate::metrics::events::{Finding, Tally};
 use crate::metrics::waits::long_seconds;
 use crate::push::ClientEvents;
 use crate::raft::GroupMember;
+use crate::state::NodeId;
 use crate::util::ticks::sleep_about;
 
 const REPORT: NodeCall<(), NodeServices> = NodeCall::new(",status", "services");
 
 /// Operators ask for the status just when a node hangs, so it must not wait long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+const START_WORKERS: &str =
+    "start your application with FLOTILLA_URL, and read its log if it is running already";
 
 /// A worker, as `/status` lists it.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -36,7 +41,7 @@ pub(crate) struct WorkerStatus {
     /// The language and the version of its package, if the worker tells them.
     pub(crate) version: Option<String>,
     pub(crate) sockets: u64,
-    /// The events and other frames that the worker has got, and not handled yet.
+    /// The events, connects and disconnects that the worker has received, but not handled yet.
     pub(crate) unhandled: u64,
     /// The emits that wait inside the worker.
     pub(crate) backlog_bytes: u64,
@@ -46,6 +51,10 @@ pub(crate) struct WorkerStatus {
 /// The part of `/status` that comes from all nodes.
 #[derive(Debug, Default)]
 pub(crate) struct ServiceStatus {
+    /// Whether any node accepts workers.
+    pub(crate) has_gateway: bool,
+    /// Those of the nodes that have responded.
+    pub(crate) admin_ports: BTreeMap<NodeId, u16>,
     pub(crate) workers: Vec<WorkerStatus>,
     /// For each node whose workers are not listed, the reason.
     pub(crate) workers_unknown: Vec<String>,
@@ -61,6 +70,8 @@ struct NodeServices {
     gateway: Option<GatewayReport>,
     wait_warnings: Vec<String>,
     findings: Vec<Finding>,
+    tallies: Vec<Tally>,
+    admin_port: Option<u16>,
     /// How long the oldest event has waited for the webhook, if that is too long.
     webhook_backlog_seconds: Option<u64>,
     /// About the machine, dropped copies of data, the tables that are not replicated, and slow peers.
@@ -73,6 +84,7 @@ type MachineWarnings = dyn Fn(&str) -> Vec<String> + Send + Sync;
 pub(crate) struct ServiceMonitor {
     cluster: Arc<Cluster>,
     node_name: String,
+    admin_port: u16,
     gateway: Option<Arc<Gateway>>,
     client_events: Option<Arc<ClientEvents>>,
     tables: Box<dyn Fn() -> Vec<TableUsage> + Send + Sync>,
@@ -84,6 +96,7 @@ impl ServiceMonitor {
     pub(crate) fn start(
         cluster: &Arc<Cluster>,
         node_name: String,
+        admin_port: u16,
         gateway: Option<Arc<Gateway>>,
         client_events: Option<Arc<ClientEvents>>,
         tables: impl Fn() -> Vec<TableUsage> + Send + Sync + 'static,
@@ -92,6 +105,7 @@ impl ServiceMonitor {
         let monitor = Arc::new(Self {
             cluster: cluster.clone(),
             node_name,
+            admin_port,
             gateway,
             client_events,
             tables: Box::new(tables),
@@ -119,8 +133,13 @@ impl ServiceMonitor {
             .filter(|(_, (_, report))| matches!(report, Err(CallFailure::NoResponse)))
             .filter_map(|(member, _)| self.silent_nodes.warning(member.node, &member.name))
             .collect();
+        let admin_ports = (members.iter().zip(&reports))
+            .filter_map(|(member, (_, report))| {
+                Some((member.node, report.as_ref().ok()?.admin_port?))
+            })
+            .collect();
         reports.sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
-        let mut status = ServiceStatus::of(reports);
+        let mut status = ServiceStatus { admin_ports, ..ServiceStatus::of(reports) };
         status.table_warnings.extend(silent_warnings);
         if members.iter().all(|member| member.node != raft.node_id()) {
             // These warnings may explain why this node cannot join.
@@ -155,8 +174,12 @@ impl ServiceMonitor {
         let backlog = self.client_events.as_deref().and_then(ClientEvents::overdue_wait);
         let mut findings = self.cluster.events.findings(Instant::now());
         findings.truncate(MAX_FINDINGS);
+        let mut tallies = self.cluster.events.tallies(Instant::now());
+        tallies.truncate(MAX_FINDINGS);
         NodeServices {
             findings,
+            tallies,
+            admin_port: Some(self.admin_port),
             wait_warnings: self.wait_warnings(backlog.is_some()),
             gateway: self.gateway.as_deref().map(Gateway::report),
             webhook_backlog_seconds: backlog.map(|wait| wait.as_secs()),
@@ -185,6 +208,7 @@ impl ServiceStatus {
         let mut status = Self::default();
         let mut gateways = Vec::new();
         let mut all_findings = Vec::new();
+        let mut all_tallies = Vec::new();
         for (node, report) in reports {
             match report {
                 Ok(NodeServices {
@@ -193,7 +217,10 @@ impl ServiceStatus {
                     table_warnings,
                     wait_warnings,
                     findings,
+                    tallies,
+                    admin_port: _,
                 }) => {
+                    all_tallies.extend(tallies);
                     all_findings.extend(findings);
                     status.table_warnings.extend(wait_warnings);
                     status.table_warnings.extend(table_warnings);
@@ -208,36 +235,48 @@ impl ServiceStatus {
                 Err(failure) => status.workers_unknown.push(format!("{node} {failure}")),
             }
         }
+        Tally::add_to_findings(&all_tallies, &mut all_findings);
         status.table_warnings.extend(event_warnings(&all_findings));
-        status.table_warnings.extend(GatewayReport::loss_warning(&gateways));
         status.table_warnings.extend(GatewayReport::second_process_warning(&gateways));
         if gateways.is_empty() {
             status.workers_unknown.clear();
             return status;
         }
+        status.has_gateway = true;
         status.table_warnings.extend(GatewayReport::wait_warnings(&gateways));
         let has_workers = gateways.iter().any(|(_, gateway)| gateway.cluster_workers > 0);
+        let lacks_workers = !has_workers && gateways.iter().all(|(_, it)| it.workers.is_empty());
         let last_loss = gateways.iter().filter_map(|(_, it)| it.last_loss.clone()).min();
+        let last_loss = last_loss.filter(|_| lacks_workers);
+        // Otherwise the warning below already names the only lost worker.
+        if last_loss.is_none() || GatewayReport::count_losses(&gateways) > 1 {
+            status.table_warnings.extend(GatewayReport::loss_warning(&gateways));
+        }
+        let check_network = "check the network between it and the nodes that have workers";
         for (node, gateway) in gateways {
             if gateway.client_waits() {
-                status.problems.push(format!("{node} has no worker, and clients wait for one"));
+                let advice = if lacks_workers { START_WORKERS } else { check_network };
+                status
+                    .problems
+                    .push(format!("{node} has no worker, and clients wait for one; {advice}"));
             } else if gateway.waiting_clients > 0 {
                 let count = gateway.waiting_clients;
                 status.warnings.push(format!("{count} clients of {node} wait for their worker"));
             } else if has_workers && gateway.cluster_workers == 0 {
-                status.warnings.push(format!("{node} reaches no worker"));
+                status.warnings.push(format!(
+                    "{node} cannot pass the events of its clients to any worker; {check_network}"
+                ));
             }
             gateway.workers.into_iter().for_each(|worker| status.add_worker(&node, worker));
         }
-        let lacks_workers = !has_workers && status.workers.is_empty();
-        if let Some((since, name)) = last_loss.filter(|_| lacks_workers) {
+        if let Some((since, name)) = last_loss {
             status.warnings.push(format!(
-                "no worker is connected, because {name:?} has crashed or lost its link {} s ago. \
-                 Its own output has the error",
+                "no worker is connected, because {name:?} crashed or lost its link {} s ago; look \
+                 for the error in the worker's log, and start it again",
                 since.as_secs()
             ));
         } else if lacks_workers && status.problems.is_empty() {
-            status.warnings.push("no worker is connected to any node".to_owned());
+            status.warnings.push(format!("no worker is connected to any node; {START_WORKERS}"));
         }
         status.workers.sort_by(|a, b| a.name.cmp(&b.name));
         status

@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, watch};
 use super::call_waiters::CallWaiters;
 use super::delivery_batch::{Delivery, DeliveryBatch, DeliveryEvent, UnhandledBatches};
 use super::in_flight_waiters::InFlightWaiters;
+use super::log_history::LogHistory;
 use super::own_packets::OwnPackets;
 use super::own_registration::RegistrationCell;
 use super::packet_states::PacketStates;
@@ -100,6 +101,7 @@ pub(crate) struct ApplyOutputs {
     pub(crate) waiters: InFlightWaiters,
     pub(crate) call_waiters: CallWaiters,
     pub(crate) awaited_markers: AwaitedMarkers,
+    pub(crate) history: LogHistory,
     pub(crate) own_packets: OwnPackets,
     pub(crate) packet_states: PacketStates,
     pub(crate) registration: RegistrationCell,
@@ -126,6 +128,7 @@ impl ApplyOutputs {
             waiters: InFlightWaiters::default(),
             call_waiters: CallWaiters::default(),
             awaited_markers: AwaitedMarkers::default(),
+            history: LogHistory::default(),
             own_packets: OwnPackets::default(),
             packet_states: PacketStates::default(),
             registration: RegistrationCell::default(),
@@ -300,6 +303,7 @@ impl ApplyOutputs {
     /// Must be called after a snapshot has replaced the state. The effects of the skipped entries
     /// were not delivered.
     pub(crate) async fn snapshot_installed(&self, state: &State) {
+        self.history.note_snapshot();
         self.publish_peers(state);
         self.publish_departures(state.departures_end());
         self.publish_handed_over(state.index());

@@ -6,6 +6,7 @@ pub(super) mod compaction;
 pub(super) mod delivery_batch;
 pub(super) mod effect_batch;
 pub(super) mod in_flight_waiters;
+pub(super) mod log_history;
 pub(super) mod own_packets;
 pub(super) mod own_registration;
 pub(super) mod packet_states;

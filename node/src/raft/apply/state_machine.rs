@@ -147,7 +147,8 @@ impl StateMachine {
             self.changes_in_a_row += CHANGES_WITHOUT_PAUSE;
         }
         let head = ProposalHead::of(index, &proposal, &self.outputs, &self.view);
-        let apply = |state: &mut State| state.apply(index, proposal, &mut self.changes);
+        let apply =
+            |state: &mut State| head.apply(state, proposal, &self.outputs, &mut self.changes);
         let verdict = if is_wide { self.view.change_copy(apply) } else { self.view.change(apply) };
         head.add_results(&self.outputs, &self.view, verdict, &mut self.changes, batch)
     }
@@ -167,7 +168,8 @@ impl StateMachine {
         let mut applying = pin!(self.snapshots.run(move || {
             let head = ProposalHead::of(index, &proposal, &outputs, &view);
             let mut changes = Vec::new();
-            let verdict = view.change_copy(|state| state.apply(index, proposal, &mut changes));
+            let verdict =
+                view.change_copy(|state| head.apply(state, proposal, &outputs, &mut changes));
             let mut batch = EffectBatch::begin(&outputs);
             (head.add_results(&outputs, &view, verdict, &mut changes, &mut batch), batch)
         }));
@@ -192,6 +194,7 @@ struct ProposalHead {
     index: u64,
     proposer: Owner,
     first_seq: u64,
+    stamp_ms: u64,
     begins_drain: bool,
     /// Only while `watch` waits for a packet of this node.
     kept: Option<Arc<KeptEntry>>,
@@ -205,8 +208,21 @@ impl ProposalHead {
             index,
             proposer: Owner { node: proposal.node, incarnation: proposal.incarnation },
             first_seq: proposal.first_seq,
+            stamp_ms: proposal.stamp_ms,
             begins_drain: proposal.changes.iter().any(|it| matches!(it, Change::NodeDraining)),
         }
+    }
+
+    fn apply(
+        &self,
+        state: &mut State,
+        proposal: Proposal,
+        outputs: &ApplyOutputs,
+        changes: &mut Vec<Applied>,
+    ) -> Verdict {
+        let verdict = state.apply(self.index, proposal, changes);
+        outputs.history.add_entry(state, self.stamp_ms);
+        verdict
     }
 
     /// Moves the results of the proposal from `changes` into `batch`.
@@ -218,7 +234,7 @@ impl ProposalHead {
         changes: &mut Vec<Applied>,
         batch: &mut EffectBatch,
     ) -> ProposalResult {
-        let Self { index, proposer, first_seq, begins_drain, kept } = self;
+        let Self { index, proposer, first_seq, stamp_ms, begins_drain, kept } = self;
         if begins_drain {
             batch.note_changed_peers();
         }
@@ -232,6 +248,9 @@ impl ProposalHead {
             Applied::split_runs(changes);
         }
         outputs.own_packets.unpack(proposer, changes);
+        if proposer.node == outputs.me {
+            outputs.history.add_own_entry(view, changes, stamp_ms);
+        }
         if let Some(entry) = kept {
             outputs.packet_states.answer(&entry, changes);
         }

@@ -70,13 +70,16 @@ impl State {
 
     fn end_ownerless_socket(&mut self, id: &SocketBits, ended: &EndedIncarnation) {
         if self.is_recoverable(id) {
+            self.note_detachment(id, ended.stamp_ms);
             self.detach(id, ended.stamp_ms, None);
         } else if let Some(row) = self.remove_socket(id) {
             if ended.had_listener {
                 let (node, stamp_ms) = (ended.owner.node, ended.stamp_ms);
                 self.record_departed(id, &row, node, Departure::NodeDown, stamp_ms);
             }
-            self.sessions.abandon(row.session, *id, ended.stamp_ms);
+            let session = row.session;
+            self.note_end(id, row, ended.stamp_ms);
+            self.sessions.abandon(session, *id, ended.stamp_ms);
         }
     }
 

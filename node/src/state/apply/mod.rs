@@ -14,6 +14,7 @@ pub(super) mod session_changes;
 mod slices;
 pub(super) mod socket_changes;
 pub(super) mod socket_claims;
+pub(super) mod socket_ends;
 mod unrecoverable;
 
 use std::collections::VecDeque;
@@ -81,6 +82,7 @@ impl State {
     /// each change to `applied`, in order.
     pub fn apply(&mut self, index: u64, proposal: Proposal, applied: &mut Vec<Applied>) -> Verdict {
         self.index = index;
+        self.entry_ends.0.clear();
         let Proposal { node, incarnation, first_seq, stamp_ms, mut changes } = proposal;
         if incarnation == 0 {
             return match (changes.pop(), changes.is_empty()) {

@@ -67,8 +67,9 @@ impl State {
             return Outcome::UnknownSocket;
         }
         let row = self.remove_socket(&id).expect("the socket was found above");
-        self.leave_session(&row.session, &id, context.stamp_ms);
-        let namespace = row.scope.namespace.clone();
+        let (session, namespace) = (row.session, row.scope.namespace.clone());
+        self.note_end(&id, row, context.stamp_ms);
+        self.leave_session(&session, &id, context.stamp_ms);
         effects.push(Effect::SocketGone { namespace, owner: context.owner, socket });
         Outcome::Applied
     }
@@ -94,6 +95,7 @@ impl State {
         let last = history.copy.as_ref().filter(|copy| copy.last_of == Some(claim));
         let last = last.and_then(|copy| copy.text.clone());
         let data = last.as_deref().or(data);
+        self.note_detachment(&id, context.stamp_ms);
         self.detach(&id, context.stamp_ms, data);
         if data.is_some() {
             // The copy is only needed if the limit for detached sockets has refused the data.

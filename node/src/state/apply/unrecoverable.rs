@@ -29,7 +29,9 @@ impl State {
             if let (Some(node), Owner::NOBODY) = (node, row.scope.owner) {
                 self.record_departed_if_hooked(id, &row, node, departure, stamp_ms);
             }
-            self.leave_session(&row.session, id, stamp_ms);
+            let session = row.session;
+            self.note_end(id, row, stamp_ms);
+            self.leave_session(&session, id, stamp_ms);
         }
     }
 

@@ -56,6 +56,30 @@ impl State {
             .any(|id| self.sockets.get(&id).is_some_and(|row| passes(&id, row)))
     }
 
+    /// Whether all rooms of a target are empty. For a target without rooms, whether the session
+    /// index has no match for its filter. Each node checks its own emits with this, so it costs one
+    /// lookup and no allocation if the first room has a member.
+    pub(crate) fn is_empty_target(&self, namespace: &str, target: &Target) -> bool {
+        // The rows of a dead node's sockets stay for a moment. A larger room counts as not empty.
+        const MAX_CHECKED_ROWS: usize = 64;
+        let has_ended = |id: &SocketBits| {
+            !self.ended.is_empty()
+                && self.sockets.get(id).is_some_and(|row| self.owner_of(id, row).is_none())
+        };
+        if target.rooms.is_empty() {
+            let lacks_match = |filter| self.sessions.lacks_match(filter, |id| !has_ended(id));
+            return target.filter.as_ref().is_some_and(lacks_match);
+        }
+        target.rooms.iter().all(|name| {
+            self.own_room(namespace, name).is_none_or(|(id, _)| has_ended(&id))
+                && self.sockets.room(namespace, name).is_none_or(|room| {
+                    !self.ended.is_empty()
+                        && room.len() <= MAX_CHECKED_ROWS
+                        && room.members().all(has_ended)
+                })
+        })
+    }
+
     /// About how many sockets a selection visits. Counts no further than [`MANY_SOCKETS`].
     pub(crate) fn selection_cost(&self, namespace: &str, target: &Target) -> usize {
         let members = self.members_len_of(namespace, target).min(MANY_SOCKETS);

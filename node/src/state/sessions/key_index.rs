@@ -23,24 +23,25 @@ pub struct SessionKeys(Arc<[Box<str>]>);
 /// An indexed key, by its index in [`SessionKeys`], with one scalar value. The index maps it to
 /// all sessions with this value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct IndexEntry {
+pub(crate) struct IndexEntry<Text = Box<str>> {
     key: u16,
-    value: Scalar,
+    value: Scalar<Text>,
 }
 
+/// With `&str` as its `Text`, a scalar has the same hash, and needs no allocation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Scalar {
+enum Scalar<Text = Box<str>> {
     Null,
     Bool(bool),
     /// The bits of a JavaScript number. Filters do not distinguish 1 and 1.0, so both have the
     /// same bits here.
     Number(u64),
-    Text(Box<str>),
+    Text(Text),
 }
 
-impl Scalar {
+impl<'a, Text: From<&'a str>> Scalar<Text> {
     /// None for objects and arrays, which no filter matches.
-    fn of(value: &Value) -> Option<Self> {
+    fn new(value: &'a Value) -> Option<Self> {
         Some(match value {
             Value::Null => Self::Null,
             Value::Bool(value) => Self::Bool(*value),
@@ -49,6 +50,12 @@ impl Scalar {
             Value::String(text) => Self::Text(text.as_str().into()),
             Value::Array(_) | Value::Object(_) => return None,
         })
+    }
+}
+
+impl Scalar {
+    fn of(value: &Value) -> Option<Self> {
+        Self::new(value)
     }
 
     /// Passes bytes to `update` that are the same for equal values of the same key. Hashes of
@@ -195,6 +202,24 @@ impl SessionIndex {
         let hashes = self.keys.entries_of(filter)?.into_iter().map(|it| HASHER.hash_one(it));
         let rows = hashes.flat_map(|it| self.sessions.range((it, [0; 15])..=(it, [u8::MAX; 15])));
         Some(rows.map(|(_, id)| id))
+    }
+
+    /// Whether the filter has an indexed key, and no candidate `counts`. Unlike
+    /// [`candidates`](Self::candidates), this allocates nothing if a session has the filter's value.
+    pub(in crate::state) fn lacks_match(
+        &self,
+        filter: &SessionFilter,
+        counts: impl Fn(&SessionBits) -> bool,
+    ) -> bool {
+        let has_exact_value = self.keys.names().zip(0..=u16::MAX).any(|(name, key)| {
+            let pair = filter.pairs().iter().find(|(wanted, _)| wanted == name);
+            pair.and_then(|(_, value)| Scalar::<&str>::new(value)).is_some_and(|value| {
+                let hash = HASHER.hash_one(IndexEntry { key, value });
+                let mut rows = self.sessions.range((hash, [0; 15])..=(hash, [u8::MAX; 15]));
+                rows.any(|(_, id)| counts(id))
+            })
+        });
+        !has_exact_value && self.candidates(filter).is_some_and(|mut found| !found.any(&counts))
     }
 }
 

@@ -354,6 +354,15 @@ impl SessionTable {
         self.index.candidates(filter)
     }
 
+    /// Whether the index proves that no socket that `counts` has a session that matches the filter.
+    pub(super) fn lacks_match(
+        &self,
+        filter: &SessionFilter,
+        counts: impl Fn(&SocketBits) -> bool,
+    ) -> bool {
+        self.index.lacks_match(filter, |id| self.sockets_of(id).any(&counts))
+    }
+
     pub(super) fn get(&self, id: &SessionBits) -> Option<&SessionRow> {
         self.rows.get(id)
     }

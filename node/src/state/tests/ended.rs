@@ -90,3 +90,38 @@ fn incarnation_without_sockets_leaves_nothing_to_drop() {
     log.register(1, 9);
     assert!(!log.state.has_ended_sockets());
 }
+
+#[test]
+fn each_lost_connection_is_described_once_with_its_cause() {
+    use crate::state::LoggedCause::{Disconnected, NodeLost, NodeStopping};
+
+    let mut log = Log::at(FeatureLevel::SECOND);
+    for (node, number) in [(1, 1), (1, 2), (2, 3), (3, 4)] {
+        log.propose(node, socket_up(number, "/", &["a"]));
+        log.propose(node, put(number, 0, &format!(r#"{{"user":{number},"token":"private"}}"#)));
+    }
+    let take_ends = |log: &mut Log| {
+        let describe = |end: LoggedEnd| {
+            assert!(end.rooms().iter().map(|room| &**room).eq(["a"]));
+            (end.id(), end.user.and_then(|user| user.as_u64()), end.cause, end.stamp_ms)
+        };
+        Vec::from_iter(log.state.take_socket_ends().map(describe))
+    };
+    log.propose_at(1, 10, gone(1));
+    assert_eq!(take_ends(&mut log), [(socket(1), Some(1), Disconnected, 10)]);
+    log.propose(1, Change::NodeDraining);
+    log.propose_at(1, 20, gone(2));
+    assert_eq!(take_ends(&mut log), [(socket(2), Some(2), NodeStopping, 20)]);
+    log.declare_down(3, 2, 30);
+    let to_socket = |number| to(&[socket(number).as_str()]);
+    assert!(log.state.is_empty_target("/", &to_socket(3)));
+    assert!(!log.state.is_empty_target("/", &to_socket(4)));
+    log.propose_at(3, 40, drop_some(9));
+    assert_eq!(take_ends(&mut log), [(socket(3), Some(3), NodeLost, 30)]);
+    log.register(3, 99);
+    assert!(log.state.is_empty_target("/", &to(&["a"])), "its last row has ended");
+    log.propose(3, drop_some(9));
+    assert!(matches!(take_ends(&mut log)[..], [(_, Some(4), NodeLost, _)]));
+    log.propose(3, drop_some(9));
+    assert_eq!(take_ends(&mut log), []);
+}

@@ -181,6 +181,12 @@ impl Outgoing {
         self.isolation.isolated()
     }
 
+    /// Leaves out the agent's own frames, such as the confirmations of the worker's emits.
+    pub(crate) fn unhandled_of_clients(&self) -> usize {
+        let own = self.origins.iter().filter(|(origin, _)| origin.is_none());
+        self.unhandled() - own.map(|(_, count)| count).sum::<usize>()
+    }
+
     pub(crate) fn unhandled(&self) -> usize {
         self.origins.iter().map(|(_, count)| count).sum::<usize>() + self.isolation.waiting_frames()
     }
@@ -208,6 +214,7 @@ mod tests {
         for origin in [Some(1), Some(1), None, Some(2), Some(2)] {
             outgoing.queue(origin, frame("event"));
         }
+        assert_eq!((outgoing.unhandled(), outgoing.unhandled_of_clients()), (5, 4));
         assert_eq!(done(&mut outgoing, 4), [(1, 2), (2, 1)]);
         let mut moved = Outgoing::import(outgoing.export());
         assert_eq!(done(&mut moved, 9), [(2, 1)]);

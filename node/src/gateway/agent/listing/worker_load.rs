@@ -36,7 +36,7 @@ impl LoadReporter {
             name: shorten(&link.hello.name).to_owned(),
             package: link.hello.package.as_deref().map(|package| shorten(package).to_owned()),
             sockets: link.sockets.iter().len() as u64,
-            unhandled_frames: link.outgoing.unhandled() as u64,
+            unhandled_frames: link.outgoing.unhandled_of_clients() as u64,
             backlog_bytes: self.0.backlog.bytes,
             delay_ms: self.0.delay.as_millis() as u64,
             agent: link.id,

@@ -3,12 +3,13 @@
 
 /**
  * The types follow `../cluster_report.rs`.
- * @typedef {{name: string, address: string, version: string, role: string, state: string, sockets: number,
- *   lag: number | null}} Member
+ * @typedef {{name: string, address: string, admin_port: number | null, version: string, role: string, state: string,
+ *   sockets: number, lag: number | null}} Member
  * @typedef {{name: string, node: string, state: string, version: string | null, sockets: number, unhandled: number,
  *   backlog_bytes: number, delay_ms: number}} Worker
  * @typedef {{node: string, ready: boolean, feature_level: number, leader: string | null, members: Member[],
- *   problems: string[], warnings: string[], workers: Worker[], workers_unknown: string[]}} Status
+ *   problems: string[], warnings: string[], has_gateway: boolean, workers: Worker[],
+ *   workers_unknown: string[]}} Status
  */
 
 /** @typedef {"good" | "warning" | "problem" | "unknown" | "stopping" | "leader"} Tone A colour with its icon. */
@@ -59,6 +60,8 @@ let run = 0;
 let changes = [];
 /** @type {Map<string, number>} The colour of each node that the page has seen. */
 const colours = new Map();
+/** @type {Map<string, number>} The last known admin port of each node. */
+const adminPorts = new Map();
 let socketsPerDot = 1;
 /** @type {number | undefined} The position of the pointer in the chart. */
 let pointerX;
@@ -214,11 +217,28 @@ const isOld = (status) => status.leader === null;
 const liveSockets = (member) => (hasFailed(member) ? 0 : member.sockets);
 
 /**
+ * A node without a leader knows only its own sockets.
+ * @type {(status: Status, member: Member) => boolean}
+ */
+const hasKnownSockets = (status, member) => !isOld(status) || (member.name === status.node && !hasFailed(member));
+
+/** @param {Status} status */
+function lacksQuorum(status) {
+  const voters = status.members.filter((it) => it.role !== "learner");
+  return isOld(status) && voters.length > 0 && voters.filter(hasFailed).length * 2 >= voters.length;
+}
+
+/**
  * Follows the verdict of `flotilla status` on a terminal.
  * @param {Status} status
  * @returns {[Tone, string, string]} the tone, the verdict, and a sentence below it
  */
-function verdictOf({ problems, warnings, leader, node }) {
+function verdictOf(status) {
+  const { problems, warnings, leader, node } = status;
+  if (lacksQuorum(status)) {
+    const doubt = `If only ${node} is cut off, the other nodes may still work.`;
+    return ["problem", "The service is down", `${node} accepts no clients, and cannot commit emits. ${doubt}`];
+  }
   const warningCount = counted(warnings.length, "warning");
   const leads = leader === null ? `${node} knows no leader.` : `The leader is ${leader}.`;
   if (problems.length > 0) {
@@ -250,11 +270,12 @@ function showSummary(status) {
   /** @type {(name: string, value: number, suffix?: string | false) => Element} */
   const total = (name, value, suffix) =>
     html("div", {}, html("dt", {}, name), html("dd", {}, numbers.format(value), suffix && html("small", {}, suffix)));
+  const sockets = sum(members.filter((it) => hasKnownSockets(status, it)).map(liveSockets));
   show(
     "totals",
     members.length > 0 && total("Nodes up", members.filter((it) => !hasFailed(it)).length, ` of ${members.length}`),
-    members.length > 0 && total("Sockets", sum(members.map(liveSockets)), isOld(status) && " last known"),
-    hasWorkers(status) && total("Workers", workers.length, status.workers_unknown.length > 0 && " known"),
+    members.length > 0 && total("Sockets", sockets, isOld(status) && ` at ${status.node}`),
+    status.has_gateway && total("Workers", workers.length, status.workers_unknown.length > 0 && " at reachable nodes"),
   );
   /** @type {(tone: Tone, name: string, texts: string[]) => Element[]} */
   const list = (tone, name, texts) =>
@@ -263,27 +284,28 @@ function showSummary(status) {
   // The first problem of a node without a leader has the cause, and the others follow from it.
   for (const finding of isOld(status) ? findings.slice(1) : []) finding.classList.add("minor");
   show("findings", findings.length > 0 && html("ul", {}, ...findings));
+  byId("quorum-help").hidden = !problems.some((text) => /\bvot(e|ing)|quorum/.test(text));
 }
 
 /** Replaces the summary while the page has no current status. */
 function showSilence() {
   const node = latest?.status.node ?? "the node";
   show("totals");
+  byId("quorum-help").hidden = true;
   if (failure === undefined) {
     showVerdict("unknown", `Waiting for ${node}`, "The state of the cluster is not known yet.");
     return show("findings");
   }
   showVerdict("unknown", `No response from ${node}`, "The state of the cluster is unknown. This page keeps trying.");
-  const advice =
-    "Check the node, and any tunnel or proxy on the way. Other nodes may still work, and each has this page";
-  const finding = describeFinding(`${failure}. ${advice}.`);
+  const others = (latest?.status.members ?? []).filter((it) => it.name !== node && adminPorts.has(it.name));
+  const addresses = others.map((it) => `${it.name} at \`${it.address.replace(/\d+$/, "")}${adminPorts.get(it.name)}\``);
+  const elsewhere = `Other nodes may still work, and serve this page on their admin ports: ${addresses.join(", ")}.`;
+  const advice = `Check the node, and any tunnel or proxy on the way.${others.length > 0 ? ` ${elsewhere}` : ""}`;
+  const finding = describeFinding(`${failure}. ${advice}`);
   show("findings", html("div", { class: "finding" }, label("unknown", "Unknown"), finding));
 }
 
 // The nodes and their workers
-
-/** @param {Status} status */
-const hasWorkers = (status) => status.workers.length + status.workers_unknown.length > 0;
 
 /** @param {Worker} worker */
 function workerTile({ name, state, sockets }) {
@@ -301,7 +323,9 @@ function workersOf(status, member) {
   const workers = isReplaced ? [] : status.workers.filter((worker) => worker.node === name);
   const unknown = status.workers_unknown.find((reason) => reason.startsWith(`${name} `));
   if (workers.length === 0) {
-    return html("p", { class: "workers" }, unknown ? `Workers unknown: ${unknown}` : "No worker at this node");
+    const usesOthers = status.workers.length > 0 && !hasFailed(member);
+    const none = usesOthers ? "Its clients use the workers at other nodes" : "No workers";
+    return html("p", { class: "workers" }, unknown ? `Workers unknown: ${unknown}` : none);
   }
   /** @param {Worker} worker */
   const row = (worker) => {
@@ -341,28 +365,46 @@ function trendOf(name) {
   return html("span", { class: "trend" }, text);
 }
 
+/** @param {Member} member */
+function addressesOf({ name, address }) {
+  return [`Cluster address ${address}`, adminPorts.has(name) && `admin\u00a0port\u00a0${adminPorts.get(name)}`];
+}
+
+/** @type {(parts: unknown[]) => Element} */
+const detailsLine = (parts) => html("p", { class: "details" }, parts.filter(Boolean).join(" · "));
+
+const unknownSockets = () => html("p", { class: "sockets" }, html("b", {}, "–"), " sockets");
+
+/** @type {(status: Status, member: Member) => Element} */
+function socketsOf(status, member) {
+  if (!hasKnownSockets(status, member)) return unknownSockets();
+  const { name, state, sockets } = member;
+  return html(
+    "p",
+    { class: "sockets" },
+    html("b", {}, numbers.format(sockets)),
+    sockets === 1 ? " socket " : " sockets ",
+    // The cluster counts the sockets of a lost node until it declares that node dead.
+    state === "unreachable" ? html("span", { class: "trend" }, "last known") : !isOld(status) && trendOf(name),
+  );
+}
+
 /** @type {(status: Status, member: Member) => Element} */
 function nodeCard(status, member) {
-  const { name, role, address, version, sockets, lag } = member;
+  const { name, role, version, lag } = member;
   const isUnready = name === status.node && member.state === "alive" && !status.ready;
   const state = isUnready ? "not ready" : member.state;
-  const details = [address, version, role === "learner" && role, lag && lag >= 100 && `lag ${numbers.format(lag)}`];
+  const behind = lag && lag >= 100 && !hasFailed(member) && `${numbers.format(lag)} log entries behind the leader`;
+  const details = [version && `version\u00a0${version}`, role === "learner" && "does not vote", behind];
   const leader = role === "leader" && label("leader", "Leader");
   return html(
     "li",
     { class: `node ${toneOf(state)} ${colourClass(name)}`, "data-node": name },
     html("div", { class: "title" }, html("h3", {}, name), leader, stateLabel(state)),
-    html("p", { class: "details" }, details.filter(Boolean).join(" · ")),
-    html(
-      "p",
-      { class: "sockets" },
-      html("b", {}, numbers.format(sockets)),
-      sockets === 1 ? " socket " : " sockets ",
-      // The cluster counts the sockets of a lost node until it declares that node dead.
-      state === "unreachable" || isOld(status) ? html("span", { class: "trend" }, "last known") : trendOf(name),
-    ),
-    dotsFor(liveSockets(member)),
-    hasWorkers(status) && workersOf(status, member),
+    detailsLine([...addressesOf(member), ...details]),
+    socketsOf(status, member),
+    dotsFor(hasKnownSockets(status, member) ? liveSockets(member) : 0),
+    status.has_gateway && workersOf(status, member),
   );
 }
 
@@ -370,13 +412,14 @@ function nodeCard(status, member) {
  * A node without any figure.
  * @param {Member} member
  */
-function unknownCard({ name, address }) {
+function unknownCard(member) {
+  const { name } = member;
   return html(
     "li",
     { class: "node unknown", "data-node": name },
     html("div", { class: "title" }, html("h3", {}, name), stateLabel("unknown")),
-    html("p", { class: "details" }, address),
-    html("p", { class: "sockets" }, html("b", {}, "–"), " sockets"),
+    detailsLine(addressesOf(member)),
+    unknownSockets(),
     dotsFor(0),
   );
 }
@@ -390,7 +433,7 @@ function showNodes(status) {
   const isOutdated = isOld(status);
   const scale = `Each dot is ${socketsPerDot === 1 ? "a client's socket" : counted(socketsPerDot, "socket")}`;
   byId("nodes-note").className = isOutdated ? "warning" : "";
-  show("nodes-note", isOutdated ? `${status.node} knows no leader, so these figures may be outdated` : scale);
+  show("nodes-note", isOutdated ? `${status.node} knows no leader, so it can count only its own sockets` : scale);
   show("nodes", ...status.members.map((member) => nodeCard(status, member)));
 }
 
@@ -596,6 +639,27 @@ function statesOf({ members }) {
   return new Map(failedFirst.map((it) => [it.name, it.state]));
 }
 
+/**
+ * Workers are missing from a status while their node does not respond, so only the others are compared.
+ * @type {(before: Status, after: Status, at: number) => void}
+ */
+function noteWorkerChanges(before, after, at) {
+  /** @type {(status: Status, other: Status) => Worker[]} */
+  const onlyIn = (status, other) => {
+    const names = new Set(other.workers.map((it) => it.name));
+    /** @param {Worker} worker */
+    const isUnknown = (worker) => other.workers_unknown.some((reason) => reason.startsWith(`${worker.node} `));
+    return status.workers.filter((it) => !names.has(it.name) && !isUnknown(it));
+  };
+  /** @type {(workers: Worker[], tone: Tone, verb: string) => void} */
+  const note = (workers, tone, verb) => {
+    if (workers.length === 1) noteChange(at, tone, `The worker ${workers[0].name} has ${verb}`);
+    else if (workers.length > 1) noteChange(at, tone, `${counted(workers.length, "worker")} have ${verb}`);
+  };
+  note(onlyIn(before, after), "stopping", "disconnected");
+  note(onlyIn(after, before), "good", "connected");
+}
+
 /** @type {(before: Status, after: Status, at: number) => void} */
 function noteChanges(before, after, at) {
   const earlier = statesOf(before);
@@ -635,10 +699,12 @@ function recordStatus(status) {
     if (failure !== undefined || isOld(latest.status) || at - latest.at > MAX_PAUSE_MS) run += 1;
     if (failure !== undefined) noteChange(at, "good", `${status.node} responds`);
     noteChanges(latest.status, status, at);
+    noteWorkerChanges(latest.status, status, at);
   }
   const sockets = new Map();
   for (const member of status.members) {
     sockets.set(member.name, (sockets.get(member.name) ?? 0) + liveSockets(member));
+    if (member.admin_port) adminPorts.set(member.name, member.admin_port);
     if (!colours.has(member.name)) colours.set(member.name, colours.size % COLOURS);
   }
   const failed = [...statesOf(status)].filter(([, state]) => toneOf(state) === "problem").map(([name]) => name);
@@ -671,7 +737,7 @@ function render() {
   byId("source").className = isLive() ? "good" : "";
   byId("cluster").hidden = !latest?.status.members.length;
   if (status) {
-    show("source", isLive() ? `Live, as ${status.node} sees it` : `Old figures: ${status.node} knows no leader`);
+    show("source", isLive() ? `Live, as ${status.node} sees it` : `As ${status.node} sees it, without a leader`);
     showSummary(status);
     showNodes(status);
   } else {

@@ -5,12 +5,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde::Serialize;
+use serde_json::json;
 
 use super::{ErrorAck, Parsed, answer_session, refuse, reply, serve};
 use crate::adapter::RecoveryConfig;
 use crate::raft::Status;
+use crate::server::auth::Credentials;
 use crate::server::{Ack, Data, EmitError, Io, NamespaceHandle, Socket};
-use crate::state::USER_KEY;
+use crate::state::{Target, USER_KEY};
 use crate::util::random;
 
 const NAMESPACE: &str = "/relay-demo";
@@ -32,6 +34,7 @@ struct Tick {
 struct Member {
     name: String,
     up: bool,
+    votes: bool,
     leader: bool,
     /// Whether this is the node that answers.
     own: bool,
@@ -47,15 +50,31 @@ pub(crate) fn register(io: &Io, listen: SocketAddr) {
             Err(error) => refuse(ack, &error),
         })
         .on("user", async |socket: Socket, user: Parsed<String>, ack: Ack| match user {
-            Ok(_) if socket.io().tokens().is_some_and(|tokens| tokens.guards(NAMESPACE)) => {
+            Ok(_) if requires_token(&socket) => {
                 let message = "the token says who the user is".to_owned();
                 reply(ack, &ErrorAck { error: "Forbidden", message });
             }
             Ok(Data(user)) => answer_session(socket.session().set(USER_KEY, user), ack).await,
             Err(error) => refuse(ack, &error),
         })
+        .on("exists", async |io: Io, name: Parsed<String>, ack: Ack| match name {
+            Ok(Data(name)) => reply(ack, &(has_socket(&io, &name),)),
+            Err(error) => refuse(ack, &error),
+        })
         .on("nodes", async |io: Io, ack: Ack| reply(ack, &(members(&io),)));
     io.cluster().spawn(run_ticker(io.clone(), namespace, listen));
+}
+
+/// Whether a message for this name has a recipient, also one that may still recover its socket.
+fn has_socket(io: &Io, name: &str) -> bool {
+    let filter = json!({"username": name}).try_into().ok();
+    io.cluster().view().selects_any(NAMESPACE, &Target { filter, ..Target::default() })
+}
+
+/// False under `flotilla dev`, which checks tokens but also admits clients without one.
+fn requires_token(socket: &Socket) -> bool {
+    let no_token = Credentials { auth: None, headers: &[] };
+    socket.io().tokens().is_some_and(|tokens| tokens.checks(NAMESPACE, no_token))
 }
 
 /// The members of the cluster, as this node sees them.
@@ -65,7 +84,8 @@ fn members(io: &Io) -> Vec<Member> {
     let members = raft.members().into_iter().map(|member| {
         let own = member.node == raft.node_id();
         let up = own || cluster.is_connected_to(member.node);
-        Member { name: member.name, up, leader: up && leader == Some(member.node), own }
+        let leader = up && leader == Some(member.node);
+        Member { name: member.name, up, votes: member.votes, leader, own }
     });
     members.collect()
 }

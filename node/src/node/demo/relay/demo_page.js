@@ -2,7 +2,7 @@
 
 /**
  * @typedef {{node: string, address: string, series: number, number: number}} Tick
- * @typedef {{name: string, up: boolean, leader: boolean, own: boolean}} Member
+ * @typedef {{name: string, up: boolean, votes: boolean, leader: boolean, own: boolean}} Member
  * @typedef {{from: string, text: string, node: string, to?: string, id?: string}} Message
  * @typedef {{name: string, room: string, team: string}} Identity
  * @typedef {{room: string, count: number, members?: {user: string}[] | null, joined?: {user: string}[], left?: string[]}} Presence
@@ -18,8 +18,13 @@
   const SILENCE_MS = 3000;
   const ASK_NODES_EVERY_MS = 400;
   const SHOWN_TICKS = 160;
+  /** The page and the cluster use these rooms themselves. */
+  const RESERVED_ROOM = /^(demo|presence|flotilla):/;
+  /** A request that has failed with one of these errors may succeed later. */
+  const TEMPORARY_ERRORS = ["NoQuorum", "Timeout", "Draining", "Overloaded"];
 
   const $ = (/** @type {string} */ id) => /** @type {HTMLInputElement} */ (document.getElementById(id));
+  const sleep = (/** @type {number} */ ms) => new Promise((resolve) => setTimeout(resolve, ms));
   const randomText = () => Math.random().toString(36).slice(2);
 
   /** @param {string} tag @param {string} className @param {(string | Node)[]} children */
@@ -49,8 +54,6 @@
   /** When the connection was lost, until the page knows at which node it has arrived. */
   let lostAt = /** @type {number | undefined} */ (undefined);
   let retry = /** @type {ReturnType<typeof setTimeout> | undefined} */ (undefined);
-  /** The attempts that have failed since a node has last described the cluster. */
-  let failures = 0;
 
   /** @param {number} pause */
   function tryNextNode(pause) {
@@ -68,24 +71,24 @@
   function listen() {
     socket.on("connect", () => {
       showState();
-      if (!socket.recovered || !joined) {
-        joined = undefined;
-        void enter();
-      }
+      if (!socket.recovered) joined = undefined;
+      void sendWaiting();
       if (hasDemo) void watchNodes();
     });
     socket.on("disconnect", (reason) => {
       lostAt ??= performance.now();
       $("online").classList.add("stale");
-      showMembers(members.map((member) => (member.own ? { ...member, up: false, leader: false, own: false } : member)));
+      const own = members.find((member) => member.own);
+      if (own) report(`This page has lost its connection to ${own.name}.`);
+      members = members.map((member) => ({ ...member, leader: false, own: false }));
+      showTiles();
       tryNextNode(0);
       // The page's own address may be a load balancer, so it comes first, unless the page has just given up on it.
       if (String(reason) !== "forced close") host = "";
     });
     socket.on("connect_error", (error) => {
       if (error.message === "Invalid namespace" && hasDemo && addresses.size === 0) return becomePlainChat();
-      failures += 1;
-      showMembers(members);
+      void probeNodes();
       tryNextNode(300);
     });
     socket.on("tick", countTick);
@@ -110,6 +113,9 @@
     $("node").textContent = host;
     $("state").className = socket.connected ? "up" : "";
     $("state").textContent = socket.connected ? `socket ${socket.id}` : "looking for a node";
+    $("moved").hidden = !socket.connected || host === location.host;
+    $("own-address").setAttribute("href", `//${host}/${location.search}`);
+    $("own-address").textContent = `Open the page at ${host} instead.`;
   }
 
   /**
@@ -117,57 +123,106 @@
    * @param {string} event @param {unknown[]} args
    */
   async function ask(event, ...args) {
+    // The client would buffer the event, and might send it on a new socket that has no rooms yet.
+    if (!socket.connected) throw new Error("the page is not connected");
     const answer = await socket.timeout(15_000).emitWithAck(event, ...args);
-    if (answer?.error) throw new Error(answer.message ?? answer.error);
+    if (answer?.error) throw new Error(answer.message ?? answer.error, { cause: answer.error });
     return answer;
   }
 
   // The nodes.
 
   let members = /** @type {Member[]} */ ([]);
+  /** Whether the page knows the state of the nodes from a node, from its own requests to them, or not at all. */
+  let source = /** @type {"node" | "probes" | "nothing"} */ ("nothing");
+  /** Why no message can be sent, or an empty string. */
+  let outage = "";
+  let isProbing = false;
 
   async function watchNodes() {
     const { engine } = socket.io;
     while (engine.readyState === "open") {
       try {
-        const seen = await socket.timeout(SILENCE_MS).emitWithAck("nodes");
-        failures = 0;
-        showMembers(seen);
+        showMembers(await socket.timeout(SILENCE_MS).emitWithAck("nodes"), "node");
       } catch {
         engine.close();
         return;
       }
-      await new Promise((resolve) => setTimeout(resolve, ASK_NODES_EVERY_MS));
+      await sleep(ASK_NODES_EVERY_MS);
     }
   }
 
-  /** @param {Member[]} seen */
-  function showMembers(seen) {
+  /** A node without a majority refuses clients but still serves this page, which tells it from a dead node. */
+  async function probeNodes() {
+    if (isProbing || addresses.size === 0) return;
+    isProbing = true;
+    const probed = await Promise.all(members.map(async (member) => ({ ...member, up: await responds(member) })));
+    isProbing = false;
+    if (socket.connected) return;
+    if (probed.some(({ up }) => up)) return showMembers(probed, "probes");
+    source = "nothing";
+    showOutage("This browser cannot reach any node. Check its network connection, and that the nodes are running.");
+    showTiles();
+  }
+
+  /** @param {Member} member */
+  function responds({ name }) {
+    const options = /** @type {RequestInit} */ ({ method: "HEAD", mode: "no-cors", cache: "no-store", signal: AbortSignal.timeout(SILENCE_MS) });
+    return addresses.has(name) && fetch(`//${addresses.get(name)}/`, options).then(() => true, () => false);
+  }
+
+  /** @param {Member[]} seen @param {"node" | "probes"} from */
+  function showMembers(seen, from) {
+    source = from;
     // A node that has lost its data is a member twice for a while. The one that is up counts.
     const byName = new Map([...seen].sort((a, b) => Number(a.up) - Number(b.up)).map((member) => [member.name, member]));
     const before = new Map(members.map((member) => [member.name, member]));
     members = [...byName.values()].sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
-    // A node without a quorum refuses the page, so no node has taken it after a whole round.
-    const lacksQuorum = socket.connected
-      ? members.filter(({ up }) => up).length * 2 <= members.length
-      : members.length > 0 && (lackedQuorum || failures > members.length);
-    if (lacksQuorum) members = members.map((member) => ({ ...member, leader: false }));
+    const voters = members.filter(({ votes }) => votes);
+    const running = voters.filter(({ up }) => up).length;
+    const missing = Math.floor(voters.length / 2) + 1 - running;
+    if (missing > 0) members = members.map((member) => ({ ...member, leader: false }));
     for (const { name, up, leader, own } of members) {
       const old = before.get(name);
       if (old && old.up !== up) report(`${name} is ${up ? "back" : "down"}.`);
-      if (leader && !old?.leader) report(`${name} leads the cluster.`);
+      if (leader && name !== lastLeader) report(`${name} leads the cluster.`);
+      if (leader) lastLeader = name;
       if (own && !old?.own) reportArrival(name);
     }
-    if (lacksQuorum && !lackedQuorum) report("Most nodes are down. Messages need a majority of the voting nodes.");
-    lackedQuorum = lacksQuorum;
+    const advice = `Start ${missing === 1 ? "another node" : `${missing} more nodes`}.`;
+    showOutage(missing > 0 ? `Only ${running} of ${voters.length} voting nodes ${running === 1 ? "is" : "are"} running, so messages wait for a majority. ${advice}` : "");
+    showTiles();
+  }
+
+  let lastLeader = "";
+
+  /** @param {string} text */
+  function showOutage(text) {
+    if (text === outage) return;
+    outage = text;
+    if (text) report(text);
+    $("outage").textContent = text;
+    $("outage").hidden = !text;
+    $("kill").hidden = Boolean(text);
+  }
+
+  function showTiles() {
     $("nodes").replaceChildren(...members.map(tile));
   }
 
-  let lackedQuorum = false;
+  /** @param {Member} member */
+  function roleOf({ up, leader }) {
+    if (source === "nothing") return "unknown";
+    if (!up) return "down";
+    if (outage) return "waiting";
+    if (source === "probes" || !socket.connected) return "unknown";
+    return leader ? "leader" : "follower";
+  }
 
   /** @param {Member} member */
-  function tile({ name, up, leader, own }) {
-    const role = !up ? "down" : failures > 0 ? "unknown" : leader ? "leader" : "follower";
+  function tile(member) {
+    const { name, own } = member;
+    const role = roleOf(member);
     const made = element("div", `tile ${role}${own ? " own" : ""}`, element("b", "", name));
     const last = lastTicks.get(name);
     made.append(
@@ -230,7 +285,9 @@
 
   /** @param {string} name */
   async function goOnline(name) {
-    await Promise.all([ask("user", name), ask("join", ONLINE_ROOM), ask("join", `presence:${ONLINE_ROOM}`)]);
+    // If the nodes require tokens, the token names the user.
+    const setUser = ask("user", name).catch((error) => (error.cause === "Forbidden" ? undefined : Promise.reject(error)));
+    await Promise.all([setUser, ask("join", ONLINE_ROOM), ask("join", `presence:${ONLINE_ROOM}`)]);
     // With presence, the list comes before the ack of a later emit.
     await ask("dm", socket.id, null);
     if ($("count").textContent === "") explainOnline("no-presence");
@@ -263,6 +320,11 @@
 
   /** What the cluster knows about this user. */
   let joined = /** @type {Identity | undefined} */ (undefined);
+  /** The rooms that the socket may be in. A join that was not confirmed may still have happened. */
+  const possibleRooms = /** @type {Set<string>} */ (new Set());
+  /** The messages that wait to be sent, the oldest first. */
+  const unsent = /** @type {(() => Promise<void>)[]} */ ([]);
+  let isSending = false;
   /** What the user has last submitted. The form may have half of the next choice. */
   let chosen = { name: "", room: "", team: "" };
   /** The placeholders of own messages that have neither come back nor been acknowledged, by id. */
@@ -272,47 +334,84 @@
   const readForm = () => ({ name: valueOf("name"), room: valueOf("room"), team: valueOf("team") });
   const ownNode = () => (hasDemo ? members.find(({ own }) => own)?.name : host);
 
-  async function enter() {
-    const { name, room, team } = chosen;
+  /** Applies the user's last choice, and then sends the messages. One request follows the other, so that they keep their order. */
+  async function sendWaiting() {
+    if (isSending) return;
+    isSending = true;
+    while (joined !== chosen || unsent.length > 0) {
+      // The label of a message must name the node that takes it.
+      if (!socket.connected || !ownNode() || outage) await sleep(100);
+      else if (joined !== chosen) await enter(chosen);
+      else await unsent.shift()?.();
+    }
+    isSending = false;
+  }
+
+  /** @param {Identity} identity */
+  async function enter(identity) {
+    const { name, room, team } = identity;
     try {
-      if (joined && joined.room !== room) await ask("leave", joined.room);
+      for (const other of [...possibleRooms].filter((it) => it !== room)) {
+        await ask("leave", other);
+        possibleRooms.delete(other);
+      }
+      possibleRooms.add(room);
       await Promise.all([ask("login", name), hasDemo && ask("team", team), ask("join", room), hasDemo && goOnline(name)]);
-      joined = { name, room, team };
+      const others = (await ask("who", room)).length - 1;
+      joined = identity;
       sessionStorage.setItem("name", name);
       sessionStorage.setItem("team", team);
       if (room !== roomOfAddress()) history.replaceState(null, "", `?${new URLSearchParams({ room })}`);
-      const others = (await ask("who", room)).length - 1;
+      showState();
       note(`You are ${name} in ${room}, with ${others} other${others === 1 ? "" : "s"}.${hasDemo ? ` Your team is ${team}.` : ""}`);
     } catch (error) {
-      note(`Could not join ${room}: ${/** @type {Error} */ (error).message}`);
+      const { cause, message } = /** @type {Error} */ (error);
+      // Without a cause, the connection was lost or the ack is late.
+      if (cause === undefined || TEMPORARY_ERRORS.includes(String(cause))) return void (await sleep(300));
+      joined = identity;
+      note(`Could not join ${room}: ${message}`);
     }
   }
 
+  /** @param {Identity} identity @returns {boolean} whether its room is allowed */
+  function choose(identity) {
+    if (RESERVED_ROOM.test(identity.room)) {
+      note(`Choose another room: the name ${identity.room} is reserved.`);
+      return false;
+    }
+    chosen = identity;
+    void sendWaiting();
+    return true;
+  }
+
   /** @param {string} text @param {Identity} sender */
-  async function say(text, { name, room }) {
+  function say(text, { name, room }) {
     const [choice, user] = [$("to").value, valueOf("user")];
     if (choice === "user" && online && !online.has(user)) return note(`Not sent, because ${user} is not online: ${text}`);
     const id = randomText();
     const placeholder = element("li", "note pending", `Sending: ${text}`);
+    const fail = (/** @type {string} */ why) => unshown.delete(id) && placeholder.replaceWith(element("li", "note", `${why}: ${text}`));
     unshown.set(id, placeholder);
     append(placeholder);
-    // The label must name the node that takes the message.
-    while (!socket.connected || !ownNode()) await new Promise((resolve) => setTimeout(resolve, 100));
-    /** @type {Message} */
-    const message = { from: name, text, node: ownNode() ?? host, id };
-    try {
-      if (choice === "room") {
-        await ask("room", room, message);
-      } else {
-        message.to = choice === "user" ? user : `team ${choice}`;
-        // A session filter selects the recipients on all nodes.
-        await ask("tell", choice === "user" ? { username: user } : { team: choice }, message);
+    unsent.push(async () => {
+      /** @type {Message} */
+      const message = { from: name, text, node: ownNode() ?? host, id };
+      try {
+        if (choice === "room") {
+          await ask("room", room, message);
+        } else {
+          message.to = choice === "user" ? user : `team ${choice}`;
+          if (choice === "user" && !online && hasDemo && !(await ask("exists", user))) return void fail(`Not sent, because ${user} is not online`);
+          // A session filter selects the recipients on all nodes.
+          await ask("tell", choice === "user" ? { username: user } : { team: choice }, message);
+        }
+        // The sender need not be among the recipients.
+        if (unshown.has(id)) showMessage(message);
+      } catch (error) {
+        fail(`Not confirmed (${/** @type {Error} */ (error).message})`);
       }
-      // The sender need not be among the recipients.
-      if (unshown.has(message.id)) showMessage(message);
-    } catch (error) {
-      if (unshown.delete(id)) placeholder.replaceWith(element("li", "note", `Not confirmed (${/** @type {Error} */ (error).message}): ${text}`));
-    }
+    });
+    void sendWaiting();
   }
 
   /** @param {Message} message */
@@ -339,15 +438,14 @@
   const roomOfAddress = () => new URLSearchParams(location.search).get("room")?.trim() || "lobby";
   $("room").value = roomOfAddress();
   $("team").value = sessionStorage.getItem("team") ?? "red";
-  chosen = readForm();
-  $("team").addEventListener("change", () => {
-    chosen.team = valueOf("team");
-    void enter();
-  });
+  if (!choose(readForm())) {
+    $("room").value = "lobby";
+    choose(readForm());
+  }
+  $("team").addEventListener("change", () => choose({ ...chosen, team: valueOf("team") }));
   $("who").addEventListener("submit", (event) => {
     event.preventDefault();
-    chosen = readForm();
-    void enter();
+    choose(readForm());
   });
   $("to").addEventListener("change", () => {
     $("user").required = $("to").value === "user";
@@ -358,7 +456,7 @@
     const text = $("text").value.trim();
     if (!text) return;
     $("text").value = "";
-    void say(text, joined ?? chosen);
+    say(text, chosen);
   });
   listen();
 })();

@@ -64,6 +64,8 @@ pub(crate) enum Finding {
     HungDisk,
     /// This node has let its clients go.
     Sick(Sickness),
+    /// The same, because it has reached no majority of the voters for this long.
+    Isolated(Duration),
     /// The same, because of its links with the members that have these names.
     BrokenLink(Vec<String>),
 }
@@ -80,7 +82,14 @@ impl Finding {
 
     /// Whether this is a result of the health check.
     pub(crate) fn is_health(&self) -> bool {
-        matches!(self, Self::SlowDisk | Self::HungDisk | Self::Sick(_) | Self::BrokenLink(_))
+        matches!(
+            self,
+            Self::SlowDisk
+                | Self::HungDisk
+                | Self::Sick(_)
+                | Self::Isolated(_)
+                | Self::BrokenLink(_)
+        )
     }
 
     /// Whether this ends as soon as the node has a lease.
@@ -183,6 +192,11 @@ impl Finding {
                  nodes can connect to each other in both directions",
                 peers.join(", ")
             ),
+            Self::Isolated(timeout) => format!(
+                "{me} has let its clients go, because it has reached no majority of the voting \
+                 nodes for more than {} s",
+                timeout.as_secs()
+            ),
             Self::Sick(sickness) => {
                 let cause = match sickness {
                     Sickness::HungDisk => "its disk hangs. Repair the disk, or replace the node",
@@ -194,9 +208,7 @@ impl Finding {
                         "it gets no lease, although the cluster has a working leader. Check the \
                          link between this node and the leader"
                     }
-                    Sickness::Isolated => {
-                        "it has reached no majority of the voters for cluster.isolation_timeout"
-                    }
+                    Sickness::Isolated => "it reaches no majority of the voting nodes",
                 };
                 format!("{me} has let its clients go, because {cause}")
             }

@@ -248,6 +248,9 @@ impl HealthCheck<'_> {
         match sickness {
             // The status shows the progress instead.
             Some(Sickness::NoLease) if shared.own_catch_up().is_some() => None,
+            Some(Sickness::Isolated) if let Some(timeout) = shared.cluster.isolation_timeout => {
+                Some(Finding::Isolated(timeout))
+            }
             Some(sickness) => Some(Finding::Sick(sickness)),
             None if !peers.is_empty() => {
                 let names = peers.into_iter().filter_map(|peer| shared.name_of(peer));
