@@ -11,6 +11,7 @@ pub mod prelude {
     pub use crate::server::{
         Ack, AckError, Args, Auth, ConnectError, Data, EmitError, EventName, ExtractError, Io,
         NamespaceHandle, Operator, Reason, ServerEvent, Session, SessionError, Socket, SocketId,
+        TypedEvent,
     };
 }
 
@@ -49,11 +50,14 @@ pub mod prelude {
 /// If a value is missing, the handler does not run, and the log names the type. For an optional
 /// value, take `Result<Extension<T>, ExtractError>`.
 pub mod extractors {
-    pub use crate::server::guard::{Middleware, Rejection};
+    pub use crate::server::guard::Middleware;
+    pub use crate::server::rejection::Rejection;
+    pub use crate::server::single_task::Epoch;
     pub use crate::server::stored_values::{Extension, HttpExtension, State};
 }
 
-/// Settings and a small client, for tests that run a node in their own process.
+/// Settings, a small client and a [cluster](testing::TestCluster), for tests that run nodes in their
+/// own process.
 ///
 /// ```
 /// use flotilla::prelude::*;
@@ -74,7 +78,9 @@ pub mod extractors {
 /// # }
 /// ```
 pub mod testing {
-    pub use crate::node::testing::{TestClient, TestClientBuilder, TestError, TestEvent, config};
+    pub use crate::node::testing::{
+        TestClient, TestClientBuilder, TestCluster, TestError, TestEvent, config,
+    };
 }
 
 /// Runs an application of controllers: a node, and the server to which they are bound.

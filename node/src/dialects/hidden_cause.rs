@@ -17,10 +17,12 @@ impl HiddenCause {
     /// Returns the message for the client, and the cause if that is another text.
     pub(super) fn split(error: &impl Display, disclosure: Disclosure) -> (String, Option<Self>) {
         let text = format!("{error:#}");
-        if disclosure == Disclosure::Shown {
-            return (text, None);
-        }
-        let is_temporary = disclosure == Disclosure::Temporary;
+        let is_temporary = match disclosure {
+            Disclosure::Shown => return (text, None),
+            Disclosure::Chosen(error) => return (error.message, None),
+            Disclosure::Hidden => false,
+            Disclosure::Temporary => true,
+        };
         (INTERNAL_ERROR.to_owned(), Some(Self { text, is_temporary }))
     }
 

@@ -192,6 +192,9 @@ impl AdminView {
     /// The answer of `/readyz`.
     pub(super) fn readiness(&self) -> Result<(), String> {
         self.membership()?;
+        if self.io.is_closed() {
+            return Err("the application has closed the server".to_owned());
+        }
         if self.has_client_port && !limits::have_room_for_clients() {
             return Err("too many open files: no more clients fit".to_owned());
         }

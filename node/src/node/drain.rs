@@ -6,7 +6,8 @@
 //! ack. Therefore clients leave in these steps:
 //!
 //! 1. `/readyz` answers 503. For `drain_delay`, the node serves clients as before, and accepts new
-//!    ones, so that no client is refused until the load balancer has noticed.
+//!    ones, so that no client is refused until the load balancer has noticed. Then the current
+//!    runs of periodic tasks get up to half of `drain_timeout` to finish.
 //! 2. One after the other, the connections are asked to end (`transport/shutdown.rs`).
 //!    The clients leave evenly over at most half of `drain_timeout`, so that they do not all
 //!    connect to the other nodes in the same moment. `transport/connection/planned_close.rs`
@@ -107,6 +108,11 @@ impl Node {
         self.drain_boxed(None).await
     }
 
+    /// Stops all parts immediately, as in a crash.
+    pub(super) fn abort(&self) {
+        drop(AbortOnDrop(self));
+    }
+
     /// The future is boxed, so that programs do not compile it again.
     pub(super) fn drain_boxed(
         self,
@@ -120,11 +126,14 @@ impl Node {
                 tokio::time::sleep(self.config.base.drain_delay).await;
             }
             let timeout = self.config.base.drain_timeout;
+            let end = Instant::now() + timeout;
+            self.io.stop_single_tasks(timeout / 2).await;
+            // The other steps share the time that the tasks have left.
             let start = Instant::now();
-            let window = self.drain_window();
-            let schedule = DrainSchedule::new(start, timeout, window);
-            let stopping = self.stop_parts(window, &schedule, server);
-            let drained = tokio::time::timeout(timeout, stopping).await;
+            let remaining = end.saturating_duration_since(start);
+            let window = self.drain_window(remaining);
+            let schedule = DrainSchedule::new(start, remaining, window);
+            let drained = timeout_at(end, self.stop_parts(window, &schedule, server)).await;
             self.stop_tasks.cancel();
             self.backbone.raft.stop().await;
             std::mem::forget(abort);
@@ -141,7 +150,6 @@ impl Node {
         server: Option<ApplicationServer>,
     ) {
         let raft = &self.backbone.raft;
-        self.io.stop_single_tasks().await;
         raft.announce_drain().await;
         self.backbone.cluster.ends.stop_pacing();
         if let Some(gateway) = &self.gateway {
@@ -217,9 +225,9 @@ impl Node {
     }
 
     /// Returns the time over which the clients are asked to leave.
-    fn drain_window(&self) -> Duration {
+    fn drain_window(&self, remaining: Duration) -> Duration {
         let clients = self.transport.clients_to_move();
-        let pace = self.drain_pace();
+        let pace = Pace { limit: remaining / 2, ..self.drain_pace() };
         let window = pace.window(clients);
         info!(clients, ?window, "clients leave");
         if !pace.fits_limit(clients) {

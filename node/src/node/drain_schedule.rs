@@ -1,8 +1,8 @@
 //! Computes the deadlines of a drain. It does no I/O, and time is an argument.
 //!
-//! `T` is `drain_timeout`. `W` is the time over which the clients are asked to leave, at most
-//! `T/2`. All times count from the end of `drain_delay`. The examples have the default `T` of 20
-//! s.
+//! `T` is what remains of `drain_timeout` when the periodic tasks have stopped, and all times count
+//! from that moment. `W` is the time over which the clients are asked to leave, at most `T/2`. The
+//! examples have the default `T` of 20 s.
 //!
 //! | Deadline          | Time                     | `W` = 0 | `W` = 10 s |
 //! | ----------------- | ------------------------ | ------- | ---------- |

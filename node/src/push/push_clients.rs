@@ -53,7 +53,7 @@ pub(crate) fn serve_clients(io: &Io, tokens: &Arc<Tokens>, events: Option<&Arc<C
             namespace.on_fallback(refuse_unknown);
         }
         for (event, events) in forwarded() {
-            namespace.on(event, forward(events));
+            namespace.on_unchecked(event, forward(events));
         }
     }
     // A server always has `/`, but here it must not be open to everybody.
@@ -62,7 +62,7 @@ pub(crate) fn serve_clients(io: &Io, tokens: &Arc<Tokens>, events: Option<&Arc<C
     }
     if tokens.namespaces().iter().any(|name| name == "*") {
         let tokens = tokens.clone();
-        let parent = io.try_of_when(move |name, _auth| ready(Ok(tokens.guards(&name))));
+        let parent = io.add_built_in_parent(move |name, _auth| ready(Ok(tokens.guards(&name))));
         parent
             .on("join", change_room(RoomAction::Join))
             .on("leave", change_room(RoomAction::Leave));
@@ -70,7 +70,7 @@ pub(crate) fn serve_clients(io: &Io, tokens: &Arc<Tokens>, events: Option<&Arc<C
             parent.on_fallback(refuse_unknown);
         }
         for (event, events) in forwarded() {
-            parent.on(event, forward(events));
+            parent.on_unchecked(event, forward(events));
         }
     }
 }

@@ -127,7 +127,7 @@ impl Routes {
     fn bind(&self, name: &str) {
         let state = self.state.clone();
         let route: Arc<str> = name.into();
-        self.namespace.on(name, move |event: IncomingEvent| {
+        self.namespace.on_unchecked(name, move |event: IncomingEvent| {
             let (state, route) = (state.clone(), route.clone());
             async move {
                 if let Some(found) = state.router.find(&route) {

@@ -28,7 +28,7 @@ use crate::transport::PartialAccess;
 
 /// Adds the parent that creates a namespace only if a worker says that it exists.
 pub(crate) fn add_parent(io: &Io, gateway: Weak<Gateway>) -> ParentNamespace {
-    io.try_of_when(move |name, auth| {
+    io.add_built_in_parent(move |name, auth| {
         let gateway = gateway.upgrade();
         let auth = if auth.is_null() { json!({}) } else { auth };
         let question = WorkerQuestion::Namespace(format!("{},{auth}", Json(name)).into());

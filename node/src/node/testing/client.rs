@@ -6,28 +6,36 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
-use tokio::time::timeout;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
 
 use super::TestError;
 use super::packet_stream::PacketStream;
 use crate::protocol::socketio::codec::Kind;
 use crate::protocol::socketio::{Packet, Payload, from_ack, from_event, to_payload};
-use crate::server::ConnectError;
+use crate::server::{ConnectError, EventFor, TypedEvent};
+
+const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A client with one socket, over a WebSocket and with the default parser.
 ///
-/// It does not reconnect, and answers pings only while one of its calls waits. Dropping it closes
-/// the connection.
+/// It reconnects only when you call [`reconnect`](Self::reconnect), and answers pings only while one
+/// of its calls waits. Dropping it closes the connection.
 #[derive(Debug)]
 pub struct TestClient {
-    stream: PacketStream,
-    namespace: String,
-    timeout: Duration,
+    options: TestClientBuilder,
+    /// `None` without a connection.
+    stream: Option<PacketStream>,
     id: String,
+    /// The private id with which the socket can be recovered.
+    pid: Option<String>,
+    /// The position of the last event, for a recovery.
+    offset: Option<String>,
+    is_recovered: bool,
     last_ack_id: u64,
     /// The events that have arrived while the client waited for something else.
     events: VecDeque<TestEvent>,
+    /// The server has disconnected the socket. The connection stays open.
     is_disconnected: bool,
 }
 
@@ -52,9 +60,7 @@ pub struct TestEvent {
 }
 
 enum Received {
-    Connect {
-        id: String,
-    },
+    Connect,
     Ack {
         id: Option<u64>,
         payload: Payload,
@@ -66,7 +72,8 @@ enum Received {
 impl TestClientBuilder {
     /// Sets the namespace. The default is `/`.
     pub fn namespace(self, namespace: &str) -> Self {
-        Self { namespace: namespace.to_owned(), ..self }
+        let name = namespace.strip_prefix('/').unwrap_or(namespace);
+        Self { namespace: format!("/{name}"), ..self }
     }
 
     /// Sets the option `auth`, which must be an object.
@@ -92,28 +99,20 @@ impl TestClientBuilder {
 
     /// Opens the connection, and waits until the namespace has accepted the client.
     pub async fn connect(self) -> Result<TestClient, TestError> {
-        let Self { address, path, namespace, auth, headers, timeout } = self;
-        let connecting = async {
-            let mut stream = PacketStream::open(address, &path, &headers).await?;
-            let json = auth.map(|auth| auth.to_string()).unwrap_or_default().into();
-            let auth = Payload { json, attachments: Vec::new() };
-            stream.send(Kind::Connect, &namespace, None, auth).await?;
-            let mut client = TestClient {
-                stream,
-                namespace,
-                timeout,
-                id: String::new(),
-                last_ack_id: 0,
-                events: VecDeque::new(),
-                is_disconnected: false,
-            };
-            loop {
-                if let Received::Connect { id } = client.receive().await? {
-                    return Ok(TestClient { id, ..client });
-                }
-            }
+        let limit = self.timeout;
+        let mut client = TestClient {
+            options: self,
+            stream: None,
+            id: String::new(),
+            pid: None,
+            offset: None,
+            is_recovered: false,
+            last_ack_id: 0,
+            events: VecDeque::new(),
+            is_disconnected: false,
         };
-        within(timeout, connecting).await
+        within(limit, client.open()).await?;
+        Ok(client)
     }
 }
 
@@ -140,14 +139,99 @@ impl TestClient {
         &self.id
     }
 
+    /// Whether the last [`reconnect`](Self::reconnect) has recovered the previous socket.
+    pub fn recovered(&self) -> bool {
+        self.is_recovered
+    }
+
+    /// Drops the connection without a DISCONNECT packet, like a client that loses its network.
+    pub fn drop_connection(&mut self) {
+        self.stream = None;
+    }
+
+    /// Drops the connection, and connects to the node at `address` with the same options. In a
+    /// namespace with recovery, the client asks for its previous socket and the events that it has
+    /// missed.
+    ///
+    /// Like an official client, it tries again while the node is unavailable or closes the
+    /// connection, and gives up after a `connect_error`.
+    pub async fn reconnect(&mut self, address: SocketAddr) -> Result<(), TestError> {
+        self.options.address = address;
+        within(self.options.timeout, async {
+            loop {
+                match self.open().await {
+                    Err(TestError::Connection(_) | TestError::Disconnected) => {
+                        sleep(RECONNECT_PAUSE).await;
+                    }
+                    result => return result,
+                }
+            }
+        })
+        .await
+    }
+
+    async fn open(&mut self) -> Result<(), TestError> {
+        self.drop_connection();
+        self.is_disconnected = false;
+        let TestClientBuilder { address, path, headers, auth, .. } = &self.options;
+        let mut auth = auth.clone();
+        self.stream = Some(PacketStream::open(*address, path, headers).await?);
+        if let Some(pid) = &self.pid
+            && let Value::Object(auth) = auth.get_or_insert_with(|| json!({}))
+        {
+            auth.insert("pid".to_owned(), pid.clone().into());
+            auth.extend(self.offset.clone().map(|offset| ("offset".to_owned(), offset.into())));
+        }
+        let json = auth.map(|auth| auth.to_string()).unwrap_or_default().into();
+        self.send(Kind::Connect, None, Ok(Payload { json, attachments: Vec::new() })).await?;
+        while !matches!(self.receive().await?, Received::Connect) {}
+        Ok(())
+    }
+
     /// Sends an event. A tuple is several arguments, `()` is none, and any other value is one.
-    pub async fn emit(&mut self, event: &str, args: impl Serialize) -> Result<(), TestError> {
-        self.send(Kind::Event, None, to_payload(Some(event), &args)).await
+    pub async fn emit<A: Serialize>(
+        &mut self,
+        event: impl EventFor<A>,
+        args: A,
+    ) -> Result<(), TestError> {
+        self.send(Kind::Event, None, to_payload(Some(event.event_name()), &args)).await
+    }
+
+    /// Like [`ask`](Self::ask), for a [`TypedEvent`].
+    pub async fn ask_typed<P, A: DeserializeOwned, Args: Serialize>(
+        &mut self,
+        event: TypedEvent<P, A>,
+        args: Args,
+    ) -> Result<A, TestError>
+    where
+        TypedEvent<P, A>: EventFor<Args>,
+    {
+        self.ask(event.name(), args).await
+    }
+
+    /// Returns the payload of the next event with this name. Other events are kept for later calls.
+    pub async fn wait_for<P: DeserializeOwned, A>(
+        &mut self,
+        event: TypedEvent<P, A>,
+    ) -> Result<P, TestError> {
+        within(self.options.timeout, async {
+            loop {
+                let index = self.events.iter().position(|it| it.name == event.name());
+                if let Some(found) = index.and_then(|index| self.events.remove(index)) {
+                    return found.data();
+                }
+                self.receive().await?;
+            }
+        })
+        .await
     }
 
     /// Sends an event, and returns its ack. A tuple takes several arguments of the ack, any other
     /// type takes the first. Events that arrive meanwhile are kept for
     /// [`next_event`](Self::next_event).
+    ///
+    /// The ack of a failed handler is [`TestError::ErrorAck`], unless `T` can hold it, as
+    /// `serde_json::Value` can.
     pub async fn ask<T: DeserializeOwned>(
         &mut self,
         event: &str,
@@ -156,12 +240,12 @@ impl TestClient {
         self.last_ack_id += 1;
         let asked = Some(self.last_ack_id);
         self.send(Kind::Event, asked, to_payload(Some(event), &args)).await?;
-        within(self.timeout, async {
+        within(self.options.timeout, async {
             loop {
                 if let Received::Ack { id, payload } = self.receive().await?
                     && id == asked
                 {
-                    return from_ack(&payload).map_err(|error| shape_error(&payload, error));
+                    return decode_ack(&payload);
                 }
             }
         })
@@ -170,7 +254,7 @@ impl TestClient {
 
     /// Returns the next event from the server.
     pub async fn next_event(&mut self) -> Result<TestEvent, TestError> {
-        within(self.timeout, async {
+        within(self.options.timeout, async {
             loop {
                 if let Some(event) = self.events.pop_front() {
                     return Ok(event);
@@ -195,22 +279,23 @@ impl TestClient {
         id: Option<u64>,
         payload: Result<Payload, serde_json::Error>,
     ) -> Result<(), TestError> {
-        if self.is_disconnected {
-            return Err(TestError::Disconnected);
-        }
+        let stream = self.stream.as_mut().filter(|_| !self.is_disconnected);
+        let stream = stream.ok_or(TestError::Disconnected)?;
         let payload = payload.map_err(TestError::Encode)?;
-        within(self.timeout, self.stream.send(kind, &self.namespace, id, payload)).await
+        within(self.options.timeout, stream.send(kind, &self.options.namespace, id, payload)).await
     }
 
     async fn receive(&mut self) -> Result<Received, TestError> {
-        if self.is_disconnected {
-            return Err(TestError::Disconnected);
-        }
-        let (packet, attachments) = self.stream.next().await?;
+        let stream = self.stream.as_mut().filter(|_| !self.is_disconnected);
+        let (packet, attachments) = stream.ok_or(TestError::Disconnected)?.next().await?;
         match packet {
             Packet::Connect { auth, .. } => {
-                let id = parse(auth.as_deref())["sid"].as_str().unwrap_or_default().to_owned();
-                Ok(Received::Connect { id })
+                let body = parse(auth.as_deref());
+                let pid = body["pid"].as_str().map(str::to_owned);
+                self.id = body["sid"].as_str().unwrap_or_default().to_owned();
+                self.is_recovered = pid.is_some() && pid == self.pid;
+                self.pid = pid;
+                Ok(Received::Connect)
             }
             Packet::Ack(body) => {
                 let payload = Payload { json: body.json().into(), attachments };
@@ -219,6 +304,13 @@ impl TestClient {
             Packet::Event(body) => {
                 let payload = Payload { json: body.json().into(), attachments };
                 let name = payload.event_name().unwrap_or_default().into_owned();
+                // As in the official client, a string in the last position counts as the offset.
+                if self.pid.is_some()
+                    && body.id.is_none()
+                    && let Some(Ok(offset)) = payload.args().last().map(serde_json::from_str)
+                {
+                    self.offset = Some(offset);
+                }
                 self.events.push_back(TestEvent { name, payload, ack_id: body.id });
                 Ok(Received::Event)
             }
@@ -249,6 +341,22 @@ impl TestEvent {
 
 fn parse(json: Option<&str>) -> Value {
     json.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
+}
+
+fn decode_ack<T: DeserializeOwned>(payload: &Payload) -> Result<T, TestError> {
+    let decoded = from_ack(payload).map_err(|error| shape_error(payload, error));
+    // A type without data, such as `()`, accepts every ack.
+    if decoded.is_ok() && size_of::<T>() > 0 {
+        return decoded;
+    }
+    let ack: Value = from_ack(payload).unwrap_or_default();
+    match ack["error"]["message"].as_str() {
+        Some(message) => Err(TestError::ErrorAck {
+            message: message.to_owned(),
+            data: ack["error"].get("data").cloned(),
+        }),
+        None => decoded,
+    }
 }
 
 fn shape_error(payload: &Payload, source: serde_json::Error) -> TestError {

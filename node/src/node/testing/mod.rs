@@ -1,6 +1,7 @@
-//! Settings and a small client, for tests that run a node in their own process.
+//! Settings, a small client and a cluster, for tests that run nodes in their own process.
 
 mod client;
+mod cluster;
 mod packet_stream;
 mod test_error;
 
@@ -9,6 +10,7 @@ use std::path::Path;
 use crate::config::FullConfig;
 
 pub use client::{TestClient, TestClientBuilder, TestEvent};
+pub use cluster::TestCluster;
 pub use test_error::TestError;
 
 /// Returns the settings of a single node on free ports. Each node needs its own `data_dir`.

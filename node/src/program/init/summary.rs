@@ -114,6 +114,8 @@ fn development(folder: &Folder, settings: &FullConfig) -> String {
     let program = if backend == Backend::Rust { "cargo run --".to_owned() } else { program_name() };
     let flag = match backend {
         Backend::Http => " --no-workers",
+        // A Rust program may enable tokens in its code, and then needs the secret of `dev`.
+        Backend::Rust => "",
         _ if settings.auth.is_on() => "",
         _ => " --no-tokens",
     };

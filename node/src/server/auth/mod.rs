@@ -71,6 +71,18 @@ impl<'a> Credentials<'a> {
     }
 }
 
+/// The contents of a valid token: see [`Io::verify_token`](crate::server::Io::verify_token).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct VerifiedToken {
+    /// The claim `sub`, or the claim that `auth.claims.user` names.
+    pub user: String,
+    /// The values that the token would put into the session of a socket, including `user`.
+    pub session: Map<String, Value>,
+    /// All claims of the token.
+    pub claims: Map<String, Value>,
+}
+
 /// Verifies and signs tokens as the section `[auth]` says.
 pub(crate) struct Tokens {
     config: AuthConfig,

@@ -27,6 +27,8 @@ pub(in crate::server) enum Cause {
     SessionConflict { read: u64, found: u64 },
     #[error("{}: {}", ErrorKind::Token, .0)]
     Token(String),
+    #[error("the token cannot be verified yet: {0}")]
+    TokenUndecided(String),
 }
 
 impl Error {
@@ -39,11 +41,16 @@ impl Error {
             Cause::SessionTooLarge { .. } => ErrorKind::SessionTooLarge,
             Cause::SessionConflict { .. } => ErrorKind::SessionConflict,
             Cause::Token(_) => ErrorKind::Token,
+            Cause::TokenUndecided(_) => ErrorKind::Timeout,
         }
     }
 
     pub(crate) fn token(problem: String) -> Self {
         Self(Cause::Token(problem))
+    }
+
+    pub(crate) fn token_undecided(problem: String) -> Self {
+        Self(Cause::TokenUndecided(problem))
     }
 
     /// The log of a call that nobody awaits has no other hint at its place.

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::error::Error;
+use super::rejection::Verdict;
 use crate::adapter::Recipient;
 use crate::protocol::engineio::ServerCause;
 use crate::util::errors::{ErrorKind, WithCauses};
@@ -32,6 +33,8 @@ pub(in crate::server) struct HandlerCalls {
     has_met_outage: bool,
     /// The socket whose connect handlers run now, until they first wait.
     connecting: Weak<Recipient>,
+    /// The rejections that the handler has created or formatted, the newest last.
+    rejections: Vec<Weak<Verdict>>,
 }
 
 #[derive(Clone, Default)]
@@ -158,6 +161,20 @@ pub(in crate::server) fn note_awaited<T>(result: &Result<T, Error>) {
 /// Whether the running handler has awaited a call that failed for a temporary cause.
 pub(in crate::server) fn has_met_outage() -> bool {
     with_current(|calls| calls.has_met_outage)
+}
+
+pub(super) fn note_rejection(verdict: &Arc<Verdict>) {
+    let verdict = Arc::downgrade(verdict);
+    with_current(|calls| {
+        calls.rejections.retain(|known| known.strong_count() > 0 && !known.ptr_eq(&verdict));
+        calls.rejections.push(verdict);
+    });
+}
+
+/// The newest rejection of the running handler that still exists. After the handler has returned an
+/// error, its local values are dropped, so this rejection is inside that error.
+pub(in crate::server) fn remaining_rejection() -> Option<Arc<Verdict>> {
+    with_current(|calls| calls.rejections.iter().rev().find_map(Weak::upgrade))
 }
 
 /// A socket that has left misses nothing.

@@ -54,6 +54,11 @@ impl<H: Clone> Listeners<H> {
         self.insert(0, handler, false)
     }
 
+    pub(crate) fn prepend_all(&mut self, first: &Self) {
+        let own = std::mem::replace(self, first.clone());
+        self.0.extend(own.0);
+    }
+
     fn insert(&mut self, index: usize, handler: H, is_once: bool) -> ListenerId {
         let id = ListenerId::new();
         self.0.insert(index, Listener { id, handler, is_once });
@@ -112,6 +117,12 @@ impl<H: Clone> EventListeners<H> {
 
     pub(crate) fn prepend_once(&mut self, event: &str, handler: H) -> ListenerId {
         self.0.entry(event.into()).or_default().insert(0, handler, true)
+    }
+
+    pub(crate) fn prepend_all(&mut self, first: &Self) {
+        for (event, listeners) in &first.0 {
+            self.0.entry(event.clone()).or_default().prepend_all(listeners);
+        }
     }
 
     /// Removes and returns the listeners to an event.

@@ -11,6 +11,7 @@ pub(super) mod listeners;
 pub(super) mod parent_rule;
 pub(super) mod presence;
 pub(super) mod publish_rules;
+pub(crate) mod rejection;
 pub(super) mod server_settings;
 pub(super) mod session_store;
 pub(super) mod socketio2_clients;

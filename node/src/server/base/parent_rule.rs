@@ -10,11 +10,20 @@ use regex::Regex;
 use serde_json::Value;
 use tracing::error;
 
-type Allowed = Pin<Box<dyn Future<Output = Result<bool, NoWorker>> + Send>>;
+use super::rejection::Rejection;
+
+type Allowed = Pin<Box<dyn Future<Output = Result<bool, Undecided>> + Send>>;
 
 /// No worker is there to decide. That will pass, so the client must not be refused.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NoWorker;
+
+/// Why a function has neither accepted a name nor passed it on to the next parent.
+pub(crate) enum Undecided {
+    NoWorker,
+    Rejected(Rejection),
+    Panicked,
+}
 
 /// Decides which names a parent allows.
 pub(crate) enum Rule {
@@ -23,19 +32,18 @@ pub(crate) enum Rule {
 }
 
 impl Rule {
-    pub(crate) fn when<F, Fut>(allows: F) -> Self
+    pub(crate) fn when<Fut>(allows: impl Fn(String, Value) -> Fut + Send + Sync + 'static) -> Self
     where
-        F: Fn(String, Value) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = bool> + Send + 'static,
+        Fut: Future<Output = Result<bool, Undecided>> + Send + 'static,
     {
-        Self::When(Box::new(move |name, auth| Box::pin(allows(name, auth).map(Ok))))
+        Self::When(Box::new(move |name, auth| Box::pin(allows(name, auth))))
     }
 
     pub(in crate::server) async fn allows(
         &self,
         name: &str,
         auth: Option<&ByteString>,
-    ) -> Result<bool, NoWorker> {
+    ) -> Result<bool, Undecided> {
         match self {
             Self::Pattern(pattern) => Ok(pattern.is_match(name)),
             Self::When(allows) => {
@@ -44,7 +52,7 @@ impl Rule {
                 let allowed = AssertUnwindSafe(async { allows(name.to_owned(), auth).await });
                 allowed.catch_unwind().await.unwrap_or_else(|_panic| {
                     error!(namespace = name, "a predicate of dynamic namespaces panicked");
-                    Ok(false)
+                    Err(Undecided::Panicked)
                 })
             }
         }

@@ -27,7 +27,7 @@ pub enum AckError {
     /// this.
     #[error("nobody to answer")]
     Gone,
-    /// The answer is not of the expected type. Only [`AckEmit::answer`] returns this.
+    /// An answer is not of the expected type. Only the calls that decode answers return this.
     #[error("answer has another shape")]
     Shape(#[source] serde_json::Error),
 }

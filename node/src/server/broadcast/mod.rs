@@ -8,3 +8,4 @@ pub(super) mod receipts;
 pub(super) mod remote_sockets;
 pub(crate) mod room_names;
 pub(super) mod socket_details;
+pub(super) mod typed_event;

@@ -14,6 +14,7 @@ use super::into_rooms::{IntoRooms, without_duplicates};
 use super::members::MemberLists;
 use super::receipts::Agreed;
 use super::remote_sockets::RemoteSocket;
+use super::typed_event::EventFor;
 use crate::adapter::{Adapter, EmitFlags};
 use crate::protocol::socketio::{Payload, to_payload};
 use crate::raft::Receipt;
@@ -189,8 +190,8 @@ impl Operator {
     /// A replicated emit resolves when the cluster has committed it. A [direct](Self::direct) emit
     /// has no commit, and resolves at once. Neither means that the clients have received the
     /// event: use [`emit_with_ack`](Self::emit_with_ack) for that.
-    pub fn emit(self, event: &str, args: impl Serialize) -> Agreed {
-        match self.payload(event, &args) {
+    pub fn emit<A: Serialize>(self, event: impl EventFor<A>, args: A) -> Agreed {
+        match self.payload(event.event_name(), &args) {
             Ok(payload) => self.emit_payload(payload),
             Err(error) => Agreed::refused(error),
         }
@@ -215,10 +216,10 @@ impl Operator {
     }
 
     /// Sends an event, and expects an ack from each recipient.
-    pub fn emit_with_ack(self, event: &str, args: impl Serialize) -> AckEmit {
-        match self.payload(event, &args) {
-            Ok(payload) => self.emit_payload_with_ack(payload),
-            Err(error) => AckEmit::new(Err(error), self.timeout),
+    pub fn emit_with_ack<E: EventFor<A>, A: Serialize>(self, event: E, args: A) -> E::AckEmit {
+        match self.payload(event.event_name(), &args) {
+            Ok(payload) => self.emit_payload_with_ack(payload).into(),
+            Err(error) => AckEmit::new(Err(error), self.timeout).into(),
         }
     }
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytestring::ByteString;
 use serde::Serialize;
 
-use super::ack_emit::AckEmit;
 use super::into_rooms::IntoRooms;
 use super::operator::Operator;
 use super::receipts::Agreed;
+use super::typed_event::EventFor;
 use crate::adapter::Adapter;
 use crate::server::base::socketio2_clients;
 use crate::state::{NodeId, SessionId, SocketId};
@@ -40,12 +40,12 @@ impl RemoteSocket {
     }
 
     /// Sends an event to this client: see [`Operator::emit`].
-    pub fn emit(&self, event: &str, args: impl Serialize) -> Agreed {
+    pub fn emit<A: Serialize>(&self, event: impl EventFor<A>, args: A) -> Agreed {
         self.itself().emit(event, args)
     }
 
     /// Sends an event to this client, and expects an ack.
-    pub fn emit_with_ack(&self, event: &str, args: impl Serialize) -> AckEmit {
+    pub fn emit_with_ack<E: EventFor<A>, A: Serialize>(&self, event: E, args: A) -> E::AckEmit {
         self.itself().emit_with_ack(event, args)
     }
 

@@ -46,8 +46,8 @@ impl Io {
     /// Disconnects all clients of this node, and accepts no new ones. The sockets disconnect with
     /// the reason `server shutting down`.
     ///
-    /// Resolves when all connections have ended. The node stays in the cluster. To stop the node,
-    /// call [`Node::drain`](crate::node::Node::drain).
+    /// Resolves when all connections have ended. The node stays in the cluster, but `/readyz`
+    /// responds with 503. To stop the node, call [`Node::drain`](crate::node::Node::drain).
     pub async fn close(&self) {
         self.0.is_closed.store(true, Ordering::Relaxed);
         let Some(transport) = self.transport() else { return };
@@ -84,7 +84,7 @@ impl Io {
 
 impl Accept for Io {
     fn ready(&self) -> Result<(), Refusal> {
-        if self.0.is_closed.load(Ordering::Relaxed) {
+        if self.is_closed() {
             return Err(Refusal::Draining);
         }
         let raft = self.cluster().raft();

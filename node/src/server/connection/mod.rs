@@ -49,6 +49,7 @@ use super::base::event_values::{EventError, Reason};
 use super::base::session_store::sessions::FoundSession;
 use super::namespace::dynamic::ParentSearch;
 use super::namespace::namespace_table::NamespaceGuard;
+use super::objects::namespace_object::Origin;
 use super::objects::server_object::Io;
 use super::objects::socket_object::{SharedConnection, Socket};
 use crate::adapter::{Activity, Adapter, Ending, Outbox, Phase};
@@ -144,7 +145,7 @@ impl SocketEntry {
     }
 
     fn is_dynamic(&self) -> bool {
-        self.socket.namespace_inner().parent.is_some()
+        self.socket.namespace_inner().origin == Origin::Dynamic
     }
 
     fn next_step(&self) -> Option<PhaseStep> {

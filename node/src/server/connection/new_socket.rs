@@ -41,9 +41,9 @@ impl ConnectionSockets {
             return self.refuse_excess(&name, error, &max.to_string());
         }
         let parents = match self.io.enter_namespace(&name) {
-            Some((namespace, guard)) => match namespace.checking_parent() {
-                Some(parent) => Arc::new(vec![parent.clone()]),
-                None => return self.connect_to(namespace, guard, auth),
+            Some((namespace, guard)) => match self.io.parents_to_ask(&namespace) {
+                parents if parents.is_empty() => return self.connect_to(namespace, guard, auth),
+                parents => Arc::new(parents),
             },
             None => self.io.parents(),
         };
@@ -77,8 +77,9 @@ impl ConnectionSockets {
             }
             Ok(Some(parent)) => {
                 let (namespace, guard) = self.io.enter_child_namespace(&search.name, &parent);
-                if namespace.checking_parent().is_some_and(|own| !Arc::ptr_eq(own, &parent)) {
-                    // Another client has created the namespace meanwhile, through another parent.
+                if !namespace.is_child_of(&parent) && !self.io.parents_to_ask(&namespace).is_empty()
+                {
+                    // The namespace was created meanwhile, and other parents decide about it.
                     return self.find_namespace(search.name, search.auth);
                 }
                 self.connect_to(namespace, guard, search.auth);
@@ -87,6 +88,10 @@ impl ConnectionSockets {
             Err(SearchFailure::Refused(error)) => {
                 metrics::CONNECTS_REFUSED.unavailable.add(1);
                 self.refuse(&search.name, &error);
+            }
+            Err(SearchFailure::Retry) => {
+                metrics::CONNECTS_REFUSED.middleware.add(1);
+                self.outbox.close_because(ServerCause::MiddlewareRetry);
             }
             // A close would also end the client's other sockets.
             Err(SearchFailure::NoWorker) if self.shared.has_connected_socket() => {
@@ -99,7 +104,7 @@ impl ConnectionSockets {
         }
     }
 
-    /// Handles a CONNECT to a namespace that no parent allows. Only `/` is accepted.
+    /// Handles a CONNECT to a namespace that no parent allows.
     fn handle_without_parent(&mut self, name: &str, auth: ConnectAuth) {
         match self.io.enter_namespace_without_parent(name) {
             Some((namespace, guard)) => self.connect_to(namespace, guard, auth),

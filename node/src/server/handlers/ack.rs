@@ -231,7 +231,13 @@ impl ErrorAck {
     }
 
     pub(in crate::server) fn send(self, socket: Socket, message: &str) {
-        let answer = to_payload(None, &error_object(message));
+        self.send_object(socket, &error_object(message));
+    }
+
+    pub(in crate::server) fn send_object(self, socket: Socket, error: &serde_json::Value) {
+        // The data of a rejection can come from a client, and may be impossible to encode.
+        let answer =
+            to_payload(None, error).or_else(|_| to_payload(None, &error_object(INTERNAL_ERROR)));
         let ack = Ack::new(socket, Some(self.id), Some(self.answered));
         ack.send_if_unanswered(answer.expect("text is JSON"));
     }

@@ -1,11 +1,10 @@
 //! Middleware that takes extractors, and that can ask its client to retry.
 
-use std::fmt::{self, Display};
+use std::fmt::Display;
 use std::future::ready;
 
 use futures_util::future::{BoxFuture, Either};
 use futures_util::{FutureExt as _, TryFutureExt as _};
-use serde_json::Value;
 use tracing::{debug, warn};
 
 use super::handler::{HandlerArgs, HandlerFn, explain};
@@ -14,6 +13,7 @@ use crate::raft::ProposeError;
 use crate::server::base::connect_error::ConnectError;
 use crate::server::base::error::Error;
 use crate::server::base::event_values::ExtractError;
+use crate::server::base::rejection::{Rejection, Verdict};
 use crate::server::base::session_store::session_results::SessionError;
 use crate::server::broadcast::ack_emit::AckError;
 use crate::server::broadcast::receipts::EmitError;
@@ -54,68 +54,25 @@ where
     }
 }
 
-/// Why [`Middleware`] does not admit a client: for good, or for now. A handler can return it too:
-/// [`new`](Self::new) is then the ack's error, and after [`retry`](Self::retry) no ack is sent.
-///
-/// `?` converts the errors of emits, joins and session writes. Their temporary failures, such as a
-/// missing quorum, ask for a [retry](Self::retry).
-#[derive(Debug)]
-pub struct Rejection(Verdict);
-
-#[derive(Debug)]
-enum Verdict {
-    Refuse(ConnectError),
-    Retry(String),
-    /// A bug of the application, whose description is only for the log.
-    Bug(String),
-}
-
 impl Rejection {
-    /// Sends the client a `connect_error`. Official clients do not try again after that.
-    pub fn new(message: impl Into<String>) -> Self {
-        ConnectError::new(message).into()
-    }
-
-    /// Like [`new`](Self::new), with details (`err.data` in Socket.IO).
-    pub fn with_data(message: impl Into<String>, data: Value) -> Self {
-        ConnectError::with_data(message, data).into()
-    }
-
-    /// Closes the client's connection with all its sockets, so that the client reconnects. Use it
-    /// for a temporary failure: `database.find(id).await.map_err(Rejection::retry)?`.
-    ///
-    /// The node logs `cause`, and does not send it to the client.
-    pub fn retry(cause: impl Display) -> Self {
-        Self(Verdict::Retry(format!("{cause:#}")))
-    }
-
-    /// Whether the client is asked to retry.
-    pub fn is_retry(&self) -> bool {
-        matches!(self.0, Verdict::Retry(_))
-    }
-
-    pub(super) fn is_bug(&self) -> bool {
-        matches!(self.0, Verdict::Bug(_))
-    }
-
     fn of(error: &impl Display, is_temporary: bool) -> Self {
         if is_temporary { Self::retry(error) } else { Self::new(error.to_string()) }
     }
 
     /// Acts on the rejection, and returns the error that ends the socket.
     fn apply_to(self, socket: &Socket) -> ConnectError {
-        match self.0 {
-            Verdict::Refuse(error) => error,
+        match self.verdict() {
+            Verdict::Refuse(error) => error.clone(),
             Verdict::Retry(cause) => {
-                log_failure(&RETRY_WARNINGS, socket, &cause);
+                log_failure(&RETRY_WARNINGS, socket, cause);
                 // A closed outbox drops the `connect_error`, after which the client would give up.
                 if socket.recipient().is_connecting() {
                     socket.recipient().outbox.close_because(ServerCause::MiddlewareRetry);
                 }
                 ConnectError::new("middleware has asked the client to try again")
             }
-            Verdict::Bug(description) => {
-                log_failure(&BUG_WARNINGS, socket, &description);
+            Verdict::Internal(description) => {
+                log_failure(&BUG_WARNINGS, socket, description);
                 ConnectError::new("internal server error")
             }
         }
@@ -154,28 +111,11 @@ fn erased(check: Box<Check>) -> impl Fn(Socket) -> MiddlewareFuture + Send + Syn
     }
 }
 
-impl Display for Rejection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
-            Verdict::Refuse(error) => error.fmt(f),
-            Verdict::Retry(text) | Verdict::Bug(text) => f.write_str(text),
-        }
-    }
-}
-
-impl std::error::Error for Rejection {}
-
-impl From<ConnectError> for Rejection {
-    fn from(error: ConnectError) -> Self {
-        Self(Verdict::Refuse(error))
-    }
-}
-
 impl From<ExtractError> for Rejection {
     fn from(error: ExtractError) -> Self {
         match error {
             ExtractError::Shape(_) => Self::new(explain(&error)),
-            ExtractError::Absent(_) => Self(Verdict::Bug(error.to_string())),
+            ExtractError::Absent(_) => Self::internal(error),
         }
     }
 }
@@ -210,7 +150,7 @@ impl From<AckError> for Rejection {
 impl From<Error> for Rejection {
     fn from(error: Error) -> Self {
         match error.kind() {
-            ErrorKind::Token => Self(Verdict::Bug(error.to_string())),
+            ErrorKind::Token => Self::internal(error),
             kind => Self::of(&error, kind.is_temporary()),
         }
     }

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use bytestring::ByteString;
 use futures_util::FutureExt as _;
+use serde_json::json;
 use tracing::{debug, warn};
 
 use super::ack::ErrorAck;
@@ -23,7 +24,8 @@ use crate::util::limits::{WarningLimit, shorten};
 /// - `Result<(), E>` with any error that implements `Display`. The node logs the error with the
 ///   name of the event, and with `{:#}`, which shows the causes of an `anyhow` error. If the client
 ///   waits for an ack, and no handler sends one, the client gets `{"error": {"message": …}}`. The
-///   message is `internal server error`, unless the error is a string or a type of this library.
+///   message is `internal server error`, unless the error is a string or a type of this library,
+///   or contains a [`Rejection`](crate::extractors::Rejection).
 ///   After a temporary failure, the client gets no ack. Errors of catch-all listeners are only logged.
 /// - [`Agreed`] or [`SessionUpdate`], which `emit`, `join` and similar calls return. The node
 ///   drops this value, and logs a failure.
@@ -79,14 +81,10 @@ impl<E: Display + 'static> HandlerResult for Result<(), E> {
         Fut: Future<Output = Self> + Send + 'static,
     {
         let report = ErrorReport::new(context);
-        let context = match &report.ack {
-            Some(ack) => &context.answered_once(ack.answered()),
-            None => context,
-        };
-        let running = call(context)?;
+        let running = call(&report.share_ack(context))?;
         Ok(Box::pin(running.map(move |result| {
             if let Err(error) = result {
-                report.send(&error, Disclosure::of(&error));
+                report.send(&error);
             }
         })))
     }
@@ -96,7 +94,7 @@ static WARNINGS: WarningLimit = WarningLimit::new();
 
 /// Reports the error of a handler: in the log, and as the ack. It is created before each call of
 /// the handler, so creating it must be cheap.
-struct ErrorReport {
+pub(super) struct ErrorReport {
     socket: Socket,
     event: ByteString,
     /// False for a connect or a disconnect, which the metrics of events do not count.
@@ -106,7 +104,7 @@ struct ErrorReport {
 }
 
 impl ErrorReport {
-    fn new(context: &Context<'_>) -> Self {
+    pub(super) fn new(context: &Context<'_>) -> Self {
         let event = context.occasion.name();
         let is_event = matches!(context.occasion, Occasion::Event { .. });
         Self {
@@ -118,31 +116,41 @@ impl ErrorReport {
         }
     }
 
-    fn send(self, error: &dyn Display, disclosure: Disclosure) {
+    /// Returns the context for the handler, which may send an ack and then return an error.
+    pub(super) fn share_ack<'a>(&'a self, context: &Context<'a>) -> Context<'a> {
+        self.ack.as_ref().map_or(*context, |ack| context.answered_once(ack.answered()))
+    }
+
+    pub(super) fn send(self, error: &(impl Display + 'static)) {
+        // Formatting comes first, because it reveals a rejection that another task has created.
+        let message = format!("{error:#}");
+        self.send_text(&message, &Disclosure::of(error));
+    }
+
+    fn send_text(self, error: &str, disclosure: &Disclosure) {
         let event = shorten(&self.event);
         let namespace = self.socket.namespace_name();
         let (sid, socket) = (&self.socket.handshake().sid, self.socket.id());
         // Most of these errors are messages of the application for its clients. The node cannot
         // know how severe they are.
         if WARNINGS.admit(event) {
-            warn!(event, namespace, %socket, error = format!("{error:#}"), "handler failed");
+            warn!(event, namespace, %socket, error, "handler failed");
         } else {
-            debug!(event, namespace, %sid, %socket, error = format!("{error:#}"), "handler failed");
+            debug!(event, namespace, %sid, %socket, error, "handler failed");
         }
-        let message = format!("{error:#}");
-        let failure = Activity::EventProblem(&self.event, EventProblem::Failed(&message));
+        let failure = Activity::EventProblem(&self.event, EventProblem::Failed(error));
         if self.is_event {
             self.socket.report(failure);
         } else if self.is_connect {
-            self.socket
-                .report(Activity::EventProblem(CONNECT_EVENT, EventProblem::Failed(&message)));
+            self.socket.report(Activity::EventProblem(CONNECT_EVENT, EventProblem::Failed(error)));
         } else {
             self.socket.tell_watchers(failure);
         }
-        match self.ack {
-            Some(ack) if disclosure == Disclosure::Temporary => ack.ask_for_retry(self.socket),
-            Some(ack) => ack.send(self.socket, disclosure.message(&message)),
-            None => {}
+        let Some(ack) = self.ack else { return };
+        match disclosure {
+            Disclosure::Temporary => ack.ask_for_retry(self.socket),
+            Disclosure::Chosen(chosen) => ack.send_object(self.socket, &json!({"error": chosen})),
+            _ => ack.send(self.socket, disclosure.message(error)),
         }
     }
 }

@@ -7,4 +7,6 @@ pub(super) mod failure_ack;
 pub(crate) mod guard;
 pub(super) mod handler;
 pub(super) mod handler_result;
+pub(super) mod reserved_events;
 pub(crate) mod stored_values;
+pub(super) mod typed_handler;

@@ -2,6 +2,11 @@
 //!
 //! Clients can enter a declared namespace. An addressed one is only a handle with a retired adapter,
 //! which emits to the sockets that the name has on any node. Its first handler declares it.
+//!
+//! A declaration never opens a child without its parent's middleware. A pattern adopts the declared
+//! namespaces that it matches immediately. A function of `of_when` needs a client, so it is asked at
+//! each connection attempt, and adopts the namespace when it first accepts one. If no parent accepts
+//! the client, the namespace's [`Standing`] decides.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -11,21 +16,23 @@ use tracing::error;
 
 use crate::adapter::{DeliveryMode, RecoveryConfig};
 use crate::server::objects::namespace_object::{
-    AskedDelivery, NamespaceHandle, NamespaceInner, ParentInner,
+    AskedDelivery, NamespaceHandle, NamespaceInner, Origin, ParentInner, Standing,
 };
 use crate::server::objects::server_object::Io;
 
 impl Io {
-    /// Returns the namespace `name`. Clients can always connect to `/`.
+    /// Returns the namespace `name`. As in Socket.IO, `"chat"` means `"/chat"`. Clients can always
+    /// connect to `/`.
     ///
     /// In the function that registers your application, this call *declares* the namespace, so that
     /// clients can connect to it. Later it only addresses the namespace, unless you add a handler or
     /// middleware to the result. So an emit opens no namespace, and changes no dynamic one.
     ///
     /// A declared namespace has replicated delivery, unless the setting `namespaces."…".delivery`
-    /// says otherwise. If the name matches an earlier [`of_pattern`](Self::of_pattern), it is a child
-    /// of that parent: it gets the parent's handlers, middleware and delivery mode.
+    /// says otherwise. If [`of_pattern`](Self::of_pattern) or [`of_when`](Self::of_when) accepts the
+    /// name, the namespace is a child of that parent, and has the parent's middleware and handlers.
     pub fn of(&self, name: &str) -> NamespaceHandle {
+        let name = &*with_slash(name);
         if let Some(inner) = self.namespace(name) {
             NamespaceHandle(inner)
         } else if name == "/" || self.is_starting() {
@@ -63,7 +70,7 @@ impl Io {
         result
     }
 
-    fn is_starting(&self) -> bool {
+    pub(in crate::server) fn is_starting(&self) -> bool {
         !self.0.has_started.is_cancelled()
             && self.0.starting_thread.get().is_none_or(|id| *id == thread::current().id())
     }
@@ -73,17 +80,49 @@ impl Io {
         self.parents().iter().find(|parent| parent.matches(name)).cloned()
     }
 
+    /// The parents of the application that may accept `name`, in the order in which they are asked.
+    pub(super) fn possible_parents(&self, name: &str) -> Vec<Arc<ParentInner>> {
+        let is_possible = |it: &&Arc<ParentInner>| it.checks_each_client() || it.matches(name);
+        self.parents().iter().filter(is_possible).cloned().collect()
+    }
+
+    /// The parent that the name alone decides: a matching pattern that follows no function.
+    pub(super) fn parent_by_name(&self, name: &str) -> Option<Arc<ParentInner>> {
+        self.possible_parents(name).into_iter().next().filter(|it| !it.checks_each_client())
+    }
+
+    /// The parents that must be asked before a client can enter an existing namespace.
+    pub(in crate::server) fn parents_to_ask(
+        &self,
+        namespace: &NamespaceInner,
+    ) -> Vec<Arc<ParentInner>> {
+        match namespace.parent() {
+            Some(parent) if parent.checks_each_client() => vec![parent.clone()],
+            None if namespace.handlers().standing != Standing::Separate => {
+                self.possible_parents(namespace.name())
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// A handle of a child of `parent`, which may not exist on this node.
+    pub(super) fn find_or_address(&self, name: &str, parent: &ParentInner) -> NamespaceHandle {
+        self.namespace(name).map_or_else(|| self.address(name, Some(parent)), NamespaceHandle)
+    }
+
     pub(super) fn address(&self, name: &str, parent: Option<&ParentInner>) -> NamespaceHandle {
         let (mode, recovery) = self.delivery_of(name, AskedDelivery::default(), parent);
         let adapter = self.cluster().retired_adapter(name.to_owned().into(), mode, recovery);
-        NamespaceHandle(Arc::new(NamespaceInner::addressed(adapter, self)))
+        let asked = AskedDelivery::default();
+        NamespaceHandle(Arc::new(NamespaceInner::new(self, adapter, asked, Origin::Addressed)))
     }
 
     fn declare(&self, name: &str, asked: AskedDelivery) -> NamespaceHandle {
-        let inner = self.make(name, asked, self.parent_by_pattern(name), Arc::clone);
+        let name = &*with_slash(name);
+        let inner = self.make(name, asked, Origin::Declared, self.parent_by_name(name), Arc::clone);
         let earlier = inner.asked;
         let asked = asked.or(earlier);
-        let (mode, recovery) = self.delivery_of(name, asked, inner.parent.as_deref());
+        let (mode, recovery) = self.delivery_of(name, asked, inner.parent().map(Arc::as_ref));
         if inner.adapter.has_delivery(mode, recovery) {
             return NamespaceHandle(inner);
         }
@@ -99,20 +138,39 @@ impl Io {
             "the namespace {name} gets two different calls of of_mode or of_recoverable; remove one"
         );
         let adapter = self.cluster().adapter_with_exactly(inner.name(), mode, recovery);
-        NamespaceHandle(self.replace_namespace(inner.with_adapter(adapter, asked)))
+        NamespaceHandle(self.replace_namespace(inner.with_adapter(self, adapter, asked)))
     }
+}
+
+pub(super) fn with_slash(name: &str) -> Cow<'_, str> {
+    if name.starts_with('/') { name.into() } else { format!("/{name}").into() }
 }
 
 impl NamespaceHandle {
     /// The namespace that takes new handlers.
     pub(super) fn declared(&self) -> Cow<'_, Arc<NamespaceInner>> {
-        let declare = |io: Io| Cow::Owned(io.declare(self.name(), AskedDelivery::default()).0);
-        self.0.addressing_server().map_or(Cow::Borrowed(&self.0), declare)
+        let Some(io) = self.0.server() else { return Cow::Borrowed(&self.0) };
+        let inner = match self.0.origin {
+            Origin::Addressed => Cow::Owned(io.declare(self.name(), AskedDelivery::default()).0),
+            Origin::Declared | Origin::Dynamic => Cow::Borrowed(&self.0),
+        };
+        // The hooks for new namespaces add their handlers to every namespace, so they do not count.
+        if io.is_starting() && inner.announced.get().is_some() {
+            let new = if self.name() == "/" { Standing::Separate } else { Standing::Configured };
+            inner.registry().change(|handlers| handlers.standing = handlers.standing.max(new));
+        }
+        inner
+    }
+
+    /// Keeps the application's functions of `of_when` from adopting a built-in namespace.
+    pub(crate) fn keep_separate(&self) {
+        self.0.registry().change(|handlers| handlers.standing = Standing::Separate);
     }
 
     /// The namespace that has the handlers, if there is one.
     pub(super) fn existing(&self) -> Cow<'_, Arc<NamespaceInner>> {
-        let found = self.0.addressing_server().and_then(|io| io.namespace(self.name()));
+        let io = self.0.server().filter(|_| self.0.origin == Origin::Addressed);
+        let found = io.and_then(|io| io.namespace(self.name()));
         found.map_or(Cow::Borrowed(&self.0), Cow::Owned)
     }
 }

@@ -139,7 +139,8 @@ async fn run_hooks(io: &Io, departed: &[Arc<Departed>]) {
     stream::iter(departed)
         .for_each_concurrent(MAX_CONCURRENT_HOOKS, |departed| async move {
             let socket = departed.socket;
-            let run = AssertUnwindSafe(async { hook(GoneSocket::from(&**departed)).await });
+            let run = async { hook(GoneSocket::from(&**departed)).await };
+            let run = AssertUnwindSafe(io.run_hook(run));
             match tokio::time::timeout(HOOK_TIMEOUT, run.catch_unwind()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_panic)) => error!(%socket, "the hook for departed sockets panicked"),

@@ -13,25 +13,34 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytestring::ByteString;
 use serde::Serialize;
+use tracing::{debug, warn};
 
+use super::{middleware, server_side};
 use crate::adapter::{ConnectAuth, DeliveryMode, Outbox};
 use crate::server::auth::Credentials;
 use crate::server::base::connect_error::ConnectError;
-use crate::server::base::parent_rule::{NoWorker, Rule};
+use crate::server::base::listeners::Listeners;
+use crate::server::base::parent_rule::{Rule, Undecided};
+use crate::server::base::rejection::{Rejection, Verdict};
 use crate::server::base::token_refusals;
 use crate::server::broadcast::into_rooms::IntoRooms;
 use crate::server::broadcast::operator::Operator;
 use crate::server::broadcast::receipts::Agreed;
+use crate::server::broadcast::typed_event::{EventFor, TypedEvent};
+use crate::server::handlers::failure_ack::INTERNAL_ERROR;
 use crate::server::handlers::guard::{self, Middleware};
 use crate::server::handlers::handler;
-use crate::server::handlers::handler::Handler;
-use crate::server::objects::handler_call::ServerEvent;
-use crate::server::objects::namespace_object::{NamespaceHandle, PATTERN_KEY, ParentInner};
+use crate::server::handlers::handler::{Handler, boxed};
+use crate::server::handlers::reserved_events::{check_namespace_event, check_server_event};
+use crate::server::handlers::typed_handler::{self, TypedHandler};
+use crate::server::objects::handler_call::{BoxHandler, ServerEvent};
+use crate::server::objects::namespace_object::{Handlers, NamespaceHandle, ParentInner};
 use crate::server::objects::server_object::{Io, IoInner};
 use crate::server::objects::socket_object::Socket;
-use crate::server::socket::companions::MakeCompanion;
+use crate::server::socket::companions::{self, MakeCompanion};
 use crate::transport::Handshake;
 use crate::util::errors::write_with_causes;
+use crate::util::limits::WarningLimit;
 
 /// The pattern of [`Io::of_pattern`] is not a valid regular expression.
 #[derive(thiserror::Error)]
@@ -73,6 +82,8 @@ pub(crate) type FoundParent = Result<Option<Arc<ParentInner>>, SearchFailure>;
 pub(crate) enum SearchFailure {
     Refused(ConnectError),
     NoWorker,
+    /// The function of a parent has failed temporarily.
+    Retry,
 }
 
 impl ParentSearch {
@@ -89,18 +100,18 @@ impl ParentSearch {
         let result = found.clone();
         let (wanted_name, client_auth) = (name.clone(), auth.text.clone());
         let tokens = io.tokens().cloned();
-        let cluster = io.cluster().clone();
+        let server = io.clone();
         let search = async move {
             let shown = Credentials { auth: client_auth.as_deref(), headers: &handshake.headers };
             // A client without a valid token must not create a namespace, which takes memory.
             let first = if let Some(tokens) = tokens
                 && tokens.checks(&wanted_name, shown)
-                && let Err(refusal) = tokens.admit(shown, &cluster).await
+                && let Err(refusal) = tokens.admit(shown, server.cluster()).await
             {
                 let Some(error) = token_refusals::refuse(&refusal, &outbox) else { return };
                 Err(SearchFailure::Refused(error))
             } else {
-                first_allowing(&parents, &wanted_name, client_auth.as_ref()).await
+                first_allowing(&server, &parents, &wanted_name, client_auth.as_ref()).await
             };
             // Only this call sets it.
             let _ = result.set(first);
@@ -116,24 +127,63 @@ impl ParentSearch {
     }
 }
 
-async fn first_allowing(
+pub(super) async fn first_allowing(
+    io: &Io,
     parents: &[Arc<ParentInner>],
-    name: &ByteString,
+    name: &str,
     auth: Option<&ByteString>,
 ) -> FoundParent {
+    let mut has_panicked = false;
     for parent in parents {
-        if parent.rule.allows(name, auth).await.map_err(|NoWorker| SearchFailure::NoWorker)? {
-            return Ok(Some(parent.clone()));
+        match io.run_hook(parent.rule.allows(name, auth)).await {
+            Ok(true) => return Ok(Some(parent.clone())),
+            Ok(false) => {}
+            Err(Undecided::Panicked) => has_panicked = true,
+            Err(Undecided::NoWorker) => return Err(SearchFailure::NoWorker),
+            Err(Undecided::Rejected(rejection)) => return Err(failure_of(&rejection, name)),
         }
     }
+    // A declared namespace may be a child of that parent, so it must not open without it.
+    if has_panicked && name != "/" {
+        return Err(SearchFailure::Refused(ConnectError::new("Invalid namespace")));
+    }
     Ok(None)
+}
+
+fn failure_of(rejection: &Rejection, namespace: &str) -> SearchFailure {
+    static WARNINGS: WarningLimit = WarningLimit::new();
+    let (error, failure) = match rejection.verdict() {
+        Verdict::Refuse(error) => return SearchFailure::Refused(error.clone()),
+        Verdict::Retry(cause) => (cause, SearchFailure::Retry),
+        Verdict::Internal(cause) => {
+            (cause, SearchFailure::Refused(ConnectError::new(INTERNAL_ERROR)))
+        }
+    };
+    // Clients choose the namespace, so it cannot be the key of the limit.
+    if WARNINGS.admit("try_of_when") {
+        warn!(namespace, error, "the function of a dynamic namespace failed");
+    } else {
+        debug!(namespace, error, "the function of a dynamic namespace failed");
+    }
+    failure
 }
 
 /// A parent of dynamic namespaces: the server creates a child namespace when the first client
 /// connects to it.
 ///
-/// A new child gets the handlers and the middleware that the parent has at that moment. An emit
-/// reaches the children of all nodes.
+/// The handlers and the middleware of a parent apply to all its children, also to those that exist
+/// already. The parent's middleware runs before a child's own. An emit reaches the children of all
+/// nodes.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # fn register(io: &Io) -> Result<(), flotilla::server::InvalidPattern> {
+/// let workspaces = io.of_pattern(r"^/workspace-\d+$")?;
+/// workspaces.on_connect(async |socket: Socket| socket.emit("welcome", socket.namespace_name()));
+/// workspaces.emit("maintenance", "at noon");
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct ParentNamespace(pub(crate) Arc<ParentInner>, pub(in crate::server) Weak<IoInner>);
 
@@ -145,64 +195,100 @@ impl ParentNamespace {
         self
     }
 
-    /// Adds a connect handler to all children that are created from now on: see
-    /// [`NamespaceHandle::on_connect`].
-    pub fn on_connect<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry().on_connect(handler);
+    fn server(&self) -> Option<Io> {
+        self.1.upgrade().map(Io)
+    }
+
+    fn append(
+        &self,
+        list: fn(&mut Handlers) -> &mut Listeners<BoxHandler>,
+        handler: &BoxHandler,
+    ) -> &Self {
+        self.0.add(|handlers| _ = list(handlers).append(handler.clone()));
         self
     }
 
-    /// Adds an event handler to all children that are created from now on: see
-    /// [`NamespaceHandle::on`].
-    pub fn on<Args>(&self, event: &str, handler: impl Handler<Args>) -> &Self {
-        self.0.registry().on(event, handler);
+    fn append_for_event(&self, event: &str, handler: &BoxHandler) -> &Self {
+        self.0.add(|handlers| _ = handlers.events.append(event, handler.clone()));
         self
+    }
+
+    /// Adds a connect handler to all children: see [`NamespaceHandle::on_connect`].
+    pub fn on_connect<Args>(&self, handler: impl Handler<Args>) -> &Self {
+        self.append(|handlers| &mut handlers.connect, &boxed(handler))
+    }
+
+    /// Adds an event handler to all children: see [`NamespaceHandle::on`].
+    #[track_caller]
+    pub fn on<Args>(
+        &self,
+        event: &str, // For a `TypedEvent`, call `on_typed`.
+        handler: impl Handler<Args>,
+    ) -> &Self {
+        check_namespace_event(self.server(), event);
+        self.on_unchecked(event, handler)
+    }
+
+    /// See [`NamespaceHandle::on_unchecked`].
+    pub(crate) fn on_unchecked<Args>(&self, event: &str, handler: impl Handler<Args>) -> &Self {
+        self.append_for_event(event, &boxed(handler))
+    }
+
+    /// Adds the handler of a typed event to all children: see [`NamespaceHandle::on_typed`].
+    #[track_caller]
+    pub fn on_typed<P, A, S>(
+        &self,
+        event: TypedEvent<P, A>,
+        handler: impl TypedHandler<P, A, S>,
+    ) -> &Self {
+        check_namespace_event(self.server(), event.name());
+        self.append_for_event(event.name(), &typed_handler::boxed(handler))
     }
 
     pub(crate) fn on_fallback<Args>(&self, handler: impl Handler<Args>) {
-        self.0.registry().on_fallback(handler);
+        self.append(|handlers| &mut handlers.fallbacks, &boxed(handler));
     }
 
-    /// Adds a handler to all children that are created from now on: see
-    /// [`NamespaceHandle::on_disconnecting`].
+    /// Adds a handler to all children: see [`NamespaceHandle::on_disconnecting`].
     pub fn on_disconnecting<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry().on_disconnecting(handler);
-        self
+        self.append(|handlers| &mut handlers.disconnecting, &boxed(handler))
     }
 
-    /// Adds a handler to all children that are created from now on: see
-    /// [`NamespaceHandle::on_disconnect`].
+    /// Adds a handler to all children: see [`NamespaceHandle::on_disconnect`].
     pub fn on_disconnect<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry().on_disconnect(handler);
-        self
+        self.append(|handlers| &mut handlers.disconnect, &boxed(handler))
     }
 
-    /// Adds a handler to all children that are created from now on: see
-    /// [`NamespaceHandle::on_error`].
+    /// Adds a handler to all children: see [`NamespaceHandle::on_error`].
     pub fn on_error<Args>(&self, handler: impl Handler<Args>) -> &Self {
-        self.0.registry().on_error(handler);
-        self
+        self.append(|handlers| &mut handlers.error, &boxed(handler))
     }
 
-    /// Adds a handler to all children that are created from now on: see
-    /// [`NamespaceHandle::on_server_event`].
+    /// Adds a handler to all children: see [`NamespaceHandle::on_server_event`]. It also runs for a
+    /// child that has no client on this node.
+    #[track_caller]
     pub fn on_server_event<F, Fut>(&self, event: &str, handler: F) -> &Self
     where
         F: Fn(ServerEvent) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
-        self.0.registry().on_server_event(event, handler);
+        check_server_event(self.server(), event);
+        let handler = server_side::boxed(handler);
+        self.0.add(|all| all.server_events.entry(event.into()).or_default().push(handler.clone()));
         self
     }
 
-    /// Adds middleware to all children that are created from now on: see
-    /// [`NamespaceHandle::with`].
+    /// Adds middleware to all children: see [`NamespaceHandle::with`].
     pub fn with<F, Fut>(&self, middleware: F) -> &Self
     where
         F: Fn(Socket) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), ConnectError>> + Send + 'static,
     {
-        self.0.registry().with(middleware);
+        let middleware = middleware::boxed(middleware);
+        self.0.add(|handlers| {
+            handlers.middleware.insert(handlers.inherited_middleware, middleware.clone());
+            handlers.inherited_middleware += 1;
+        });
         self
     }
 
@@ -223,24 +309,19 @@ impl ParentNamespace {
     /// others' children within milliseconds.
     pub fn operator(&self) -> ParentOperator {
         let mut children = self.children();
-        if let Some(io) = self.1.upgrade().map(Io) {
+        if let Some(io) = self.server() {
             let is_own = |parent: Arc<ParentInner>| Arc::ptr_eq(&parent, &self.0);
-            let parents = io.parents();
-            let mut earlier = parents.iter().take_while(|parent| !Arc::ptr_eq(parent, &self.0));
-            let follows_guard = earlier.any(|parent| parent.key != 0);
-            let is_child = |name: &str, key| match key {
-                // Sockets from below feature level 11 have no key, also those of `of_when`.
-                0 if follows_guard => false,
-                0 | PATTERN_KEY => io.parent_by_pattern(name).is_some_and(is_own),
-                key => key == self.0.key,
+            // A declared namespace has no parent on this node until a client of this node enters.
+            let may_be_own = |name: &str| {
+                io.namespace(name).is_none_or(|it| io.parents_to_ask(&it).into_iter().any(is_own))
             };
             let state = io.cluster().view();
             let remote = state.namespaces().filter(|name| {
-                is_child(name, state.parent_key(name))
-                    && children.binary_search_by(|child| child.name().cmp(name)).is_err()
-                    && io.namespace(name).is_none_or(|it| it.parent.clone().is_some_and(is_own))
+                children.binary_search_by(|child| child.name().cmp(name)).is_err()
+                    && io.parent_by_key(name, state.parent_key(name)).is_some_and(is_own)
+                    && may_be_own(name)
             });
-            let remote: Vec<_> = remote.map(|name| io.address(name, Some(&self.0))).collect();
+            let remote: Vec<_> = remote.map(|name| io.find_or_address(name, &self.0)).collect();
             children.extend(remote);
         }
         ParentOperator(children.iter().map(NamespaceHandle::operator).collect())
@@ -260,14 +341,15 @@ impl ParentNamespace {
 
     /// Sends an event to the sockets of all children: see
     /// [`Operator::emit`](crate::server::Operator::emit).
-    pub fn emit(&self, event: &str, args: impl Serialize) -> Agreed {
+    pub fn emit<A: Serialize>(&self, event: impl EventFor<A>, args: A) -> Agreed {
         self.operator().emit(event, args)
     }
 
-    /// Adds a companion to the sockets of all children that are created from now on: see
+    /// Adds a companion to the new sockets of all children: see
     /// [`NamespaceHandle::add_companion`].
     pub(crate) fn add_companion(&self, make: MakeCompanion) {
-        self.0.registry().add_companion(make);
+        let attach = companions::attacher(make);
+        self.0.add(|handlers| handlers.companions.push(attach.clone()));
     }
 }
 
@@ -307,8 +389,8 @@ impl ParentOperator {
 
     /// Sends an event to the selected sockets. Resolves when the emits to all children have ended.
     /// If any emit failed, the result is the first error.
-    pub fn emit(self, event: &str, args: impl Serialize) -> Agreed {
-        self.0.into_iter().map(|operator| operator.emit(event, &args)).collect()
+    pub fn emit<A: Serialize>(self, event: impl EventFor<A>, args: A) -> Agreed {
+        self.0.into_iter().map(|operator| operator.emit(event.event_name(), &args)).collect()
     }
 
     fn each(self, step: impl Fn(Operator) -> Operator) -> Self {

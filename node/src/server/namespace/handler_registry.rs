@@ -1,10 +1,10 @@
-//! Adds and removes the handlers and the middleware of a namespace or of a parent.
+//! Adds and removes the handlers and the middleware of a namespace.
 
 use std::future::Future;
 
 use super::{middleware, server_side};
 use crate::server::base::connect_error::ConnectError;
-use crate::server::base::listeners::{Listener, ListenerId};
+use crate::server::base::listeners::Listener;
 use crate::server::handlers::handler::{Handler, boxed};
 use crate::server::objects::handler_call::{BoxHandler, ServerEvent};
 use crate::server::objects::namespace_object::HandlerRegistry;
@@ -25,8 +25,8 @@ impl HandlerRegistry {
         self.change(|handlers| handlers.connect.prepend(boxed(handler)));
     }
 
-    pub(crate) fn on<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
-        self.change(|handlers| handlers.events.append(event, boxed(handler)))
+    pub(crate) fn on(&self, event: &str, handler: BoxHandler) {
+        self.change(|handlers| handlers.events.append(event, handler));
     }
 
     /// Whether the caller may run the listener. A listener that runs only once is removed here. If

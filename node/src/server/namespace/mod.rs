@@ -7,6 +7,7 @@ pub(super) mod handler_registry;
 pub(super) mod middleware;
 pub(super) mod namespace_emits;
 pub(super) mod namespace_table;
+mod parent_keys;
 pub(super) mod root;
 pub(super) mod server_side;
 
@@ -14,8 +15,11 @@ use std::future::Future;
 use std::sync::Arc;
 
 use super::base::connect_error::ConnectError;
+use super::broadcast::typed_event::TypedEvent;
 use super::handlers::guard::{self, Middleware};
-use super::handlers::handler::Handler;
+use super::handlers::handler::{Handler, boxed};
+use super::handlers::reserved_events::{check_namespace_event, check_server_event};
+use super::handlers::typed_handler::{self, TypedHandler};
 use super::objects::handler_call::ServerEvent;
 use super::objects::namespace_object::{EventSink, NamespaceHandle, NamespaceInner};
 use super::objects::socket_object::Socket;
@@ -28,7 +32,7 @@ impl NamespaceHandle {
     }
 
     pub(crate) fn is_child_of(&self, parent: &dynamic::ParentNamespace) -> bool {
-        self.0.parent.as_ref().is_some_and(|own| Arc::ptr_eq(own, &parent.0))
+        self.0.is_child_of(&parent.0)
     }
 
     /// Adds a handler that runs for each client that has connected to the namespace (the event
@@ -56,8 +60,53 @@ impl NamespaceHandle {
     /// then those of the [socket](Socket::on). If several handlers answer the event, only the
     /// first answer is sent. The handlers for one client start in the order in which its events
     /// arrived.
-    pub fn on<Args>(&self, event: &str, handler: impl Handler<Args>) -> &Self {
-        self.declared().registry().on(event, handler);
+    ///
+    /// # Panics
+    ///
+    /// Panics at startup if Socket.IO reserves the name, such as `connection` or `disconnect`. Use
+    /// [`on_connect`](Self::on_connect) and [`on_disconnect`](Self::on_disconnect) for these. After
+    /// startup, the node logs an error instead.
+    #[track_caller]
+    pub fn on<Args>(
+        &self,
+        event: &str, // For a `TypedEvent`, call `on_typed`.
+        handler: impl Handler<Args>,
+    ) -> &Self {
+        check_namespace_event(self.0.server(), event);
+        self.on_unchecked(event, handler)
+    }
+
+    /// For names from settings and dialects, which have their own rules.
+    pub(crate) fn on_unchecked<Args>(&self, event: &str, handler: impl Handler<Args>) -> &Self {
+        self.declared().registry().on(event, boxed(handler));
+        self
+    }
+
+    /// Like [`on`](Self::on), for a [`TypedEvent`]. The handler takes the payload as `Data`, and
+    /// [returns the ack](super::TypedResult).
+    ///
+    /// ```
+    /// use flotilla::prelude::*;
+    ///
+    /// const ENTER: TypedEvent<String, usize> = TypedEvent::new("enter");
+    ///
+    /// async fn enter(socket: Socket, Data(room): Data<String>) -> Result<usize, EmitError> {
+    ///     socket.join(&room).await?;
+    ///     Ok(socket.to(&room).all_sockets().len())
+    /// }
+    ///
+    /// fn register(io: &Io) {
+    ///     io.of("/").on_typed(ENTER, enter);
+    /// }
+    /// ```
+    #[track_caller]
+    pub fn on_typed<P, A, S>(
+        &self,
+        event: TypedEvent<P, A>,
+        handler: impl TypedHandler<P, A, S>,
+    ) -> &Self {
+        check_namespace_event(self.0.server(), event.name());
+        self.declared().registry().on(event.name(), typed_handler::boxed(handler));
         self
     }
 
@@ -102,11 +151,13 @@ impl NamespaceHandle {
     ///
     /// The handlers for the events of one node start in the order in which that node sent them. If
     /// several handlers answer an event, only the first answer is sent.
+    #[track_caller]
     pub fn on_server_event<F, Fut>(&self, event: &str, handler: F) -> &Self
     where
         F: Fn(ServerEvent) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
+        check_server_event(self.0.server(), event);
         self.declared().registry().on_server_event(event, handler);
         self
     }

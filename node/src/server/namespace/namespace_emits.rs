@@ -13,6 +13,7 @@ use crate::server::broadcast::operator::Operator;
 use crate::server::broadcast::receipts::{Agreed, EmitError};
 use crate::server::broadcast::remote_sockets::RemoteSocket;
 use crate::server::broadcast::socket_details::FetchedSockets;
+use crate::server::broadcast::typed_event::EventFor;
 use crate::server::objects::namespace_object::NamespaceHandle;
 use crate::server::objects::socket_object::Socket;
 use crate::state::{SocketId, Target};
@@ -105,7 +106,7 @@ impl NamespaceHandle {
     }
 
     /// Sends an event to all sockets of the namespace: see [`Operator::emit`].
-    pub fn emit(&self, event: &str, args: impl Serialize) -> Agreed {
+    pub fn emit<A: Serialize>(&self, event: impl EventFor<A>, args: A) -> Agreed {
         self.operator().emit(event, args)
     }
 
@@ -115,7 +116,7 @@ impl NamespaceHandle {
     }
 
     /// Sends an event to all sockets of the namespace, and expects an ack from each.
-    pub fn emit_with_ack(&self, event: &str, args: impl Serialize) -> AckEmit {
+    pub fn emit_with_ack<E: EventFor<A>, A: Serialize>(&self, event: E, args: A) -> E::AckEmit {
         self.operator().emit_with_ack(event, args)
     }
 

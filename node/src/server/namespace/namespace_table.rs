@@ -1,22 +1,26 @@
 //! Creates, finds and removes the namespaces of the server.
 
+use std::any::type_name;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytestring::ByteString;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use regex::Regex;
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
-use tracing::error;
+use tracing::{error, warn};
 
+use super::declarations::with_slash;
 use super::dynamic::{InvalidPattern, ParentNamespace};
 use crate::adapter::{DeliveryMode, RecoveryConfig, WindowLimit};
-use crate::server::base::parent_rule::{NoWorker, Rule};
+use crate::server::base::parent_rule::{NoWorker, Rule, Undecided};
+use crate::server::base::rejection::Rejection;
 use crate::server::objects::namespace_object::{
-    AskedDelivery, NamespaceHandle, NamespaceInner, PATTERN_KEY, ParentInner,
+    AskedDelivery, NamespaceHandle, NamespaceInner, Origin, ParentInner, Standing,
 };
 use crate::server::objects::server_object::{Io, NewNamespace};
+use crate::util::limits::WarningLimit;
 
 /// A parent with stateless children keeps empty ones while it has at most this many children. So an
 /// application with a few namespaces does not create one anew for each emit. They take 5 MiB.
@@ -43,51 +47,102 @@ impl Io {
     ///
     /// If several parents allow a name, the parent that was registered first gets the namespace.
     /// Returns [`InvalidPattern`] if `pattern` is not a valid regular expression.
+    ///
+    /// ```
+    /// use flotilla::extractors::Rejection;
+    /// use flotilla::prelude::*;
+    /// use flotilla::server::InvalidPattern;
+    ///
+    /// async fn require_member(socket: Socket, session: Session) -> Result<(), Rejection> {
+    ///     let is_member = session.get().get("tenant").is_some_and(|it| it == socket.namespace_name());
+    ///     if is_member { Ok(()) } else { Err(Rejection::new("not a member")) }
+    /// }
+    ///
+    /// fn register(io: &Io) -> Result<(), InvalidPattern> {
+    ///     io.of_pattern(r"^/tenant-\d+$")?.guard(require_member);
+    ///     Ok(())
+    /// }
+    /// ```
     pub fn of_pattern(&self, pattern: &str) -> Result<ParentNamespace, InvalidPattern> {
-        Ok(self.add_parent(Rule::Pattern(Regex::new(pattern)?), 0))
+        let parent = self.add_parent(Rule::Pattern(Regex::new(pattern)?), None);
+        for namespace in self.namespaces() {
+            if let Some(parent) = self.parent_by_name(namespace.name()) {
+                self.adopt(&parent, &namespace.0);
+            }
+        }
+        Ok(parent)
     }
 
     /// Registers a parent for all namespaces that the function `allows` accepts. The function gets
     /// the name of the namespace and the `auth` option of the client (`null` if the client has not
-    /// set it).
+    /// set it). Prefer [`of_pattern`](Self::of_pattern) if a pattern can describe the names.
     ///
-    /// The function decides for each client. The first one that it accepts creates the namespace,
-    /// and no other parent can admit a client to that namespace.
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// # fn register(io: &Io) {
+    /// io.of_when(async |name: String, _auth| name.len() == 9)
+    ///     .on("ping", async |ack: Ack| ack.send("pong"));
+    /// # }
+    /// ```
+    ///
+    /// The function decides for each client, also if [`of`](Self::of) has declared the name. The
+    /// first client that it accepts makes the namespace a child, and no other parent can admit a
+    /// client to that namespace. A name that the function does not accept is open only if you have
+    /// added a handler or middleware to it at startup. So let the function decide by the name, and
+    /// check the client in a [`guard`](ParentNamespace::guard).
+    ///
+    /// The nodes identify such a parent by its position. In a new version of your application, add
+    /// further calls of `of_when` after the existing ones.
     pub fn of_when<F, Fut>(&self, allows: F) -> ParentNamespace
     where
         F: Fn(String, Value) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = bool> + Send + 'static,
     {
-        self.add_parent(Rule::when(allows), self.new_parent_key(std::any::type_name::<F>()))
+        let rule = Rule::when(move |name, auth| allows(name, auth).map(Ok));
+        self.add_parent(rule, Some(self.new_path_hash(type_name::<F>())))
     }
 
-    /// The key follows the function's path, so a new version of the program may add other parents.
-    /// The closures of one function have the same path, and get consecutive keys.
-    fn new_parent_key(&self, path: &str) -> u64 {
-        let hash = Sha256::digest(path).into_iter().take(7);
-        let first = 1 + hash.fold(0, |number, byte| number << 8 | u64::from(byte));
-        let parents = self.parents();
-        (first.max(PATTERN_KEY + 1)..)
-            .find(|key| parents.iter().all(|it| it.key != *key))
-            .expect("the range is open")
+    /// Like [`of_when`](Self::of_when), for a function that can fail. After [`Rejection::retry`], the
+    /// client reconnects. Any other rejection is its `connect_error`.
+    ///
+    /// ```
+    /// use flotilla::extractors::Rejection;
+    /// use flotilla::prelude::*;
+    /// # #[derive(Clone)] struct Database;
+    /// # impl Database { async fn has_tenant(&self, _: &str) -> std::io::Result<bool> { Ok(true) } }
+    ///
+    /// fn register(io: &Io) {
+    ///     io.try_of_when(async |name: String, _auth| {
+    ///         Io::current().state::<Database>().has_tenant(&name).await.map_err(Rejection::retry)
+    ///     });
+    /// }
+    /// ```
+    pub fn try_of_when<F, Fut>(&self, allows: F) -> ParentNamespace
+    where
+        F: Fn(String, Value) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<bool, Rejection>> + Send + 'static,
+    {
+        let rule = Rule::when(move |name, auth| allows(name, auth).map_err(Undecided::Rejected));
+        self.add_parent(rule, Some(self.new_path_hash(type_name::<F>())))
     }
 
     /// Like [`of_when`](Self::of_when), for the built-in services. `allows` runs only for a missing
-    /// namespace. If it cannot decide, the client tries again. Clients choose the names, so empty children are removed even without
-    /// `cleanup_empty_child_namespaces`, but for [`SPARE_CHILDREN`].
-    pub(crate) fn try_of_when<F, Fut>(&self, allows: F) -> ParentNamespace
+    /// namespace. If it cannot decide, the client tries again. Clients choose the names, so empty
+    /// children are removed even without `cleanup_empty_child_namespaces`, but for
+    /// [`SPARE_CHILDREN`].
+    pub(crate) fn add_built_in_parent<F, Fut>(&self, allows: F) -> ParentNamespace
     where
         F: Fn(String, Value) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<bool, NoWorker>> + Send + 'static,
     {
-        let rule = Rule::When(Box::new(move |name, auth| Box::pin(allows(name, auth))));
-        let parent = self.add_parent(rule, 0);
+        let allows = move |name, auth| allows(name, auth).map_err(|NoWorker| Undecided::NoWorker);
+        let parent = self.add_parent(Rule::when(allows), None);
         parent.0.has_stateless_children.store(true, Ordering::Relaxed);
         parent
     }
 
-    fn add_parent(&self, rule: Rule, key: u64) -> ParentNamespace {
-        let parent = Arc::new(ParentInner::new(rule, key));
+    fn add_parent(&self, rule: Rule, path_hash: Option<u64>) -> ParentNamespace {
+        let parent = Arc::new(ParentInner::new(rule, path_hash));
         self.0.parents.rcu(|parents| {
             let mut parents = Vec::clone(parents);
             parents.push(parent.clone());
@@ -115,6 +170,7 @@ impl Io {
         &self,
         name: &str,
         asked: AskedDelivery,
+        origin: Origin,
         parent: Option<Arc<ParentInner>>,
         take: impl FnOnce(&Arc<NamespaceInner>) -> R,
     ) -> R {
@@ -126,10 +182,9 @@ impl Io {
         }
         let name = ByteString::from(name.to_owned());
         let adapter = self.cluster().adapter_with_exactly(&name, mode, recovery);
-        adapter.set_parent_key(parent.as_ref().map_or(0, |parent| parent.stored_key()));
-        let inner = Arc::new(NamespaceInner::new(adapter, asked, parent));
-        if let Some(parent) = &inner.parent {
-            parent.add_child(&inner);
+        let inner = Arc::new(NamespaceInner::new(self, adapter, asked, origin));
+        if let Some(parent) = &parent {
+            self.adopt(parent, &inner);
         }
         namespaces.insert(name, inner.clone());
         let taken = take(&inner);
@@ -138,12 +193,22 @@ impl Io {
         taken
     }
 
+    /// Makes a namespace without a parent a child of `parent`. Also renews the key that the next
+    /// sockets of a child store.
+    fn adopt(&self, parent: &Arc<ParentInner>, namespace: &Arc<NamespaceInner>) {
+        parent.adopt(namespace);
+        if namespace.is_child_of(parent) {
+            namespace.adapter.set_parent_key(self.key_to_store(namespace.name(), parent));
+        }
+    }
+
     pub(super) fn replace_namespace(&self, successor: NamespaceInner) -> Arc<NamespaceInner> {
         let inner = Arc::new(successor);
         let mut namespaces =
             self.0.namespaces.write().expect("nothing panics while it holds the namespaces");
-        if let Some(parent) = &inner.parent {
+        if let Some(parent) = inner.parent() {
             parent.add_child(&inner);
+            self.adopt(parent, &inner);
         }
         namespaces.insert(inner.name().clone(), inner.clone());
         inner
@@ -234,11 +299,28 @@ impl Io {
         &self,
         name: &str,
     ) -> Option<(Arc<NamespaceInner>, Option<NamespaceGuard>)> {
-        if name != "/" {
-            return None;
+        static WARNINGS: WarningLimit = WarningLimit::new();
+        if name == "/" {
+            self.of(name);
         }
-        self.of(name);
-        self.enter_namespace(name).filter(|(namespace, _)| namespace.checking_parent().is_none())
+        let (namespace, guard) = self.enter_namespace(name)?;
+        let is_open = match namespace.parent() {
+            Some(parent) => name == "/" && !parent.checks_each_client(),
+            None if name == "/" => true,
+            None if self.is_child_of_function(name) => false,
+            None if namespace.handlers().standing != Standing::Named => true,
+            None => {
+                if WARNINGS.admit(name) {
+                    warn!(
+                        namespace = name,
+                        "a declared namespace refuses a client that of_when does not accept; if it \
+                         is not a child of that parent, add a handler or a guard to it at startup"
+                    );
+                }
+                false
+            }
+        };
+        is_open.then_some((namespace, guard))
     }
 
     /// Like [`enter_namespace`](Self::enter_namespace), but creates the namespace as a child of
@@ -249,17 +331,22 @@ impl Io {
         parent: &Arc<ParentInner>,
     ) -> (Arc<NamespaceInner>, Option<NamespaceGuard>) {
         let take = |inner: &Arc<NamespaceInner>| (inner.clone(), self.guard_namespace(inner));
-        let (inner, guard) = self.make(name, AskedDelivery::default(), Some(parent.clone()), take);
+        let asked = AskedDelivery::default();
+        let (inner, guard) = self.make(name, asked, Origin::Dynamic, Some(parent.clone()), take);
         inner.announced.wait();
+        if parent.checks_each_client() || parent.matches(name) {
+            self.adopt(parent, &inner);
+        }
         (inner, guard)
     }
 
     /// Returns a guard for one more socket, if the namespace is to be removed with its last
     /// socket. The caller must hold the lock of the namespaces.
     fn guard_namespace(&self, namespace: &Arc<NamespaceInner>) -> Option<NamespaceGuard> {
-        let (settings, parent) = (&self.0.settings, namespace.parent.as_ref()?);
+        // A declared child would lose its own handlers, middleware and recovery.
+        let parent = namespace.parent().filter(|_| namespace.origin == Origin::Dynamic)?;
         // With recovery, a namespace knows how far it has delivered. Few have a window of their own.
-        let is_removable = settings.cleanup_empty_child_namespaces
+        let is_removable = self.0.settings.cleanup_empty_child_namespaces
             || (parent.has_stateless_children.load(Ordering::Relaxed)
                 && namespace.adapter.window_limit() != Some(WindowLimit::Own));
         is_removable.then(|| {
@@ -272,7 +359,7 @@ impl Io {
     fn remove_child(&self, namespace: &Arc<NamespaceInner>) {
         let has_room = |parent: &Arc<ParentInner>| parent.children().len() <= SPARE_CHILDREN;
         if !self.0.settings.cleanup_empty_child_namespaces
-            && namespace.parent.as_ref().is_some_and(has_room)
+            && namespace.parent().is_some_and(has_room)
         {
             return;
         }
@@ -283,7 +370,7 @@ impl Io {
         if is_known && namespace.guarded_sockets.load(Ordering::Acquire) == 0 {
             namespaces.remove(name);
             self.cluster().retire(&namespace.adapter);
-            if let Some(parent) = &namespace.parent {
+            if let Some(parent) = namespace.parent() {
                 parent.remove_child(name);
             }
         }
@@ -305,11 +392,11 @@ impl Io {
             self.0.namespaces.read().expect("nothing panics while it holds the namespaces");
         let is_it = |other: &Arc<ParentInner>| Arc::ptr_eq(other, &parent.0);
         self.parents().iter().all(is_it)
-            && namespaces.values().all(|inner| inner.parent.is_some() || **inner.name() == *"/")
+            && namespaces.values().all(|inner| inner.parent().is_some() || **inner.name() == *"/")
     }
 
     /// Whether the namespace exists on this node.
     pub fn has_namespace(&self, name: &str) -> bool {
-        self.namespace(name).is_some()
+        self.namespace(&with_slash(name)).is_some()
     }
 }

@@ -10,6 +10,7 @@ use crate::server::broadcast::operator::Operator;
 use crate::server::broadcast::receipts::{Agreed, EmitError};
 use crate::server::broadcast::remote_sockets::RemoteSocket;
 use crate::server::broadcast::socket_details::FetchedSockets;
+use crate::server::broadcast::typed_event::EventFor;
 use crate::server::objects::server_object::Io;
 use crate::state::SocketId;
 
@@ -44,7 +45,7 @@ impl Io {
         self.operator().send(args)
     }
 
-    pub fn emit_with_ack(&self, event: &str, args: impl Serialize) -> AckEmit {
+    pub fn emit_with_ack<E: EventFor<A>, A: Serialize>(&self, event: E, args: A) -> E::AckEmit {
         self.operator().emit_with_ack(event, args)
     }
 
@@ -98,7 +99,7 @@ impl Io {
     }
 
     /// Sends an event to all sockets of `/`: see [`Operator::emit`].
-    pub fn emit(&self, event: &str, args: impl Serialize) -> Agreed {
+    pub fn emit<A: Serialize>(&self, event: impl EventFor<A>, args: A) -> Agreed {
         self.operator().emit(event, args)
     }
 }

@@ -18,9 +18,6 @@ use crate::server::base::listeners::{EventListeners, Listeners};
 use crate::server::base::parent_rule::Rule;
 use crate::util::lock::Lock as _;
 
-/// The stored key of each parent with a pattern. The name of a child tells which one it is.
-pub(in crate::server) const PATTERN_KEY: u64 = 1;
-
 /// A namespace: `io.of("/…")` in Socket.IO. It registers handlers, and acts on the sockets of the
 /// namespace on all nodes.
 ///
@@ -53,14 +50,37 @@ impl AskedDelivery {
     }
 }
 
+/// How a namespace was created: see `namespace/declarations.rs`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::server) enum Origin {
+    /// It does not exist on this node. The handle only addresses its sockets on other nodes.
+    Addressed,
+    Declared,
+    /// A parent has created it for a client, and may remove it again.
+    Dynamic,
+}
+
+/// What a declared namespace without a parent does with a client: see `namespace/declarations.rs`.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::server) enum Standing {
+    /// The application has only named it, or has added its handlers after startup. If there is a
+    /// function of `of_when`, only clients that a parent accepts can enter.
+    #[default]
+    Named,
+    /// It got handlers or middleware at startup. Clients that no parent accepts can enter too.
+    Configured,
+    /// It never gets a parent.
+    Separate,
+}
+
 pub(crate) struct NamespaceInner {
     pub(crate) adapter: Arc<Adapter>,
     registry: Arc<HandlerRegistry>,
     pub(in crate::server) asked: AskedDelivery,
-    /// Only a handle that addresses a missing namespace has it: see `namespace/declarations.rs`.
-    addressing_server: Weak<IoInner>,
-    /// Set for dynamic namespaces.
-    pub(in crate::server) parent: Option<Arc<ParentInner>>,
+    pub(in crate::server) origin: Origin,
+    server: Weak<IoInner>,
+    /// Set by [`ParentInner::adopt`].
+    parent: OnceLock<Arc<ParentInner>>,
     /// The number of sockets of this node that are in a dynamic namespace or are connecting to it.
     /// Stays 0 if the namespace is never removed. Only incremented under the lock of the
     /// namespaces, so that no socket can enter while the namespace is being removed.
@@ -72,44 +92,48 @@ pub(crate) struct NamespaceInner {
 
 impl NamespaceInner {
     pub(in crate::server) fn new(
+        io: &Io,
         adapter: Arc<Adapter>,
         asked: AskedDelivery,
-        parent: Option<Arc<ParentInner>>,
+        origin: Origin,
     ) -> Self {
-        let handlers = parent.as_ref().map(|parent| parent.handlers()).unwrap_or_default();
         Self {
             adapter,
-            registry: Arc::new(HandlerRegistry::new(handlers)),
+            registry: Arc::default(),
             asked,
-            addressing_server: Weak::new(),
-            parent,
+            origin,
+            server: Arc::downgrade(&io.0),
+            parent: OnceLock::new(),
             guarded_sockets: AtomicUsize::new(0),
             announced: OnceLock::new(),
         }
     }
 
-    pub(in crate::server) fn addressed(adapter: Arc<Adapter>, io: &Io) -> Self {
-        let addressing_server = Arc::downgrade(&io.0);
-        Self { addressing_server, ..Self::new(adapter, AskedDelivery::default(), None) }
-    }
-
-    pub(in crate::server) fn addressing_server(&self) -> Option<Io> {
-        self.addressing_server.upgrade().map(Io)
+    pub(in crate::server) fn server(&self) -> Option<Io> {
+        self.server.upgrade().map(Io)
     }
 
     /// The successor of a namespace without sockets. The handles of both share their handlers.
     pub(in crate::server) fn with_adapter(
         &self,
+        io: &Io,
         adapter: Arc<Adapter>,
         asked: AskedDelivery,
     ) -> Self {
-        let successor = Self::new(adapter, asked, self.parent.clone());
-        Self { registry: self.registry.clone(), announced: ().into(), ..successor }
+        Self {
+            registry: self.registry.clone(),
+            parent: self.parent.clone(),
+            announced: ().into(),
+            ..Self::new(io, adapter, asked, self.origin)
+        }
     }
 
-    /// The parent whose function must accept each client.
-    pub(in crate::server) fn checking_parent(&self) -> Option<&Arc<ParentInner>> {
-        self.parent.as_ref().filter(|parent| parent.key != 0)
+    pub(in crate::server) fn parent(&self) -> Option<&Arc<ParentInner>> {
+        self.parent.get()
+    }
+
+    pub(in crate::server) fn is_child_of(&self, parent: &Arc<ParentInner>) -> bool {
+        self.parent().is_some_and(|own| Arc::ptr_eq(own, parent))
     }
 
     pub(in crate::server) fn name(&self) -> &ByteString {
@@ -142,8 +166,8 @@ impl NamespaceInner {
 
 pub(crate) struct ParentInner {
     pub(in crate::server) rule: Rule,
-    /// Names a parent of `of_when` in the replicated state. 0 for other parents.
-    pub(in crate::server) key: u64,
+    /// Only a parent of `of_when` has it: see `namespace/parent_keys.rs`.
+    pub(in crate::server) path_hash: Option<u64>,
     registry: HandlerRegistry,
     mode: Mutex<DeliveryMode>,
     /// Nothing is lost with an empty child, because the application keeps no state in it.
@@ -153,10 +177,10 @@ pub(crate) struct ParentInner {
 }
 
 impl ParentInner {
-    pub(crate) fn new(rule: Rule, key: u64) -> Self {
+    pub(crate) fn new(rule: Rule, path_hash: Option<u64>) -> Self {
         Self {
             rule,
-            key,
+            path_hash,
             registry: HandlerRegistry::default(),
             mode: Mutex::default(),
             has_stateless_children: AtomicBool::new(false),
@@ -164,9 +188,9 @@ impl ParentInner {
         }
     }
 
-    /// What the replicated state says about the parent of a child.
-    pub(in crate::server) fn stored_key(&self) -> u64 {
-        if matches!(self.rule, Rule::Pattern(_)) { PATTERN_KEY } else { self.key }
+    /// Whether this is a parent of `of_when`, whose function must accept each client.
+    pub(in crate::server) fn checks_each_client(&self) -> bool {
+        self.path_hash.is_some()
     }
 
     /// Whether a namespace that the application creates by this name is a child of this parent.
@@ -174,13 +198,34 @@ impl ParentInner {
         matches!(&self.rule, Rule::Pattern(pattern) if pattern.is_match(name))
     }
 
-    /// Returns the handlers and the middleware for a new child.
-    pub(crate) fn handlers(&self) -> Handlers {
-        Handlers::clone(&self.registry.handlers())
+    pub(in crate::server) fn handlers(&self) -> Guard<Arc<Handlers>> {
+        self.registry.handlers()
     }
 
-    pub(in crate::server) fn registry(&self) -> &HandlerRegistry {
-        &self.registry
+    /// Adds a handler or middleware to the present and the future children.
+    pub(in crate::server) fn add(&self, add: impl Fn(&mut Handlers)) {
+        // Under this lock, a child either inherits the change or is in the list.
+        let children = self.children();
+        self.registry.change(&add);
+        let present: Vec<_> = children.values().filter_map(Weak::upgrade).collect();
+        drop(children);
+        for child in present {
+            child.registry.change(&add);
+        }
+    }
+
+    /// Makes a namespace a child, unless it has a parent already or must stay separate.
+    pub(in crate::server) fn adopt(self: &Arc<Self>, child: &Arc<NamespaceInner>) {
+        if child.parent().is_some() || child.handlers().standing == Standing::Separate {
+            return;
+        }
+        let mut children = self.children();
+        // A client that sees the parent must also see its middleware.
+        child.parent.get_or_init(|| {
+            child.registry.change(|handlers| handlers.inherit(&self.handlers()));
+            children.insert(child.name().clone(), Arc::downgrade(child));
+            self.clone()
+        });
     }
 
     pub(crate) fn mode(&self) -> DeliveryMode {
@@ -243,10 +288,32 @@ pub(crate) struct Handlers {
     pub(in crate::server) fallbacks: Listeners<BoxHandler>,
     pub(in crate::server) server_events: ServerHandlers,
     pub(in crate::server) middleware: Vec<BoxMiddleware>,
+    /// The parent's middleware is at the front of the list, and has this length.
+    pub(in crate::server) inherited_middleware: usize,
     pub(in crate::server) companions: Vec<AttachCompanion>,
     /// Gets the events that have no handler, in place of companions and fallbacks.
     pub(in crate::server) sink: Option<EventSink>,
     pub(in crate::server) recovery_checker: Option<Arc<dyn RecoveryChecker>>,
+    pub(in crate::server) standing: Standing,
+}
+
+impl Handlers {
+    /// Puts the handlers and the middleware of a parent before the existing ones.
+    fn inherit(&mut self, parent: &Self) {
+        self.connect.prepend_all(&parent.connect);
+        self.disconnecting.prepend_all(&parent.disconnecting);
+        self.disconnect.prepend_all(&parent.disconnect);
+        self.error.prepend_all(&parent.error);
+        self.events.prepend_all(&parent.events);
+        self.fallbacks.prepend_all(&parent.fallbacks);
+        for (event, inherited) in &parent.server_events {
+            let own = self.server_events.entry(event.clone()).or_default();
+            own.splice(..0, inherited.iter().cloned());
+        }
+        self.middleware.splice(..0, parent.middleware.iter().cloned());
+        self.inherited_middleware = parent.middleware.len();
+        self.companions.splice(..0, parent.companions.iter().cloned());
+    }
 }
 
 /// Holds the [`Handlers`], which can change while events are handled.
@@ -259,10 +326,6 @@ pub(crate) struct HandlerRegistry {
 }
 
 impl HandlerRegistry {
-    pub(crate) fn new(handlers: Handlers) -> Self {
-        Self { handlers: ArcSwap::from_pointee(handlers), changing: Mutex::default() }
-    }
-
     /// Returns the current handlers. Later changes do not affect the returned value.
     pub(crate) fn handlers(&self) -> Guard<Arc<Handlers>> {
         self.handlers.load()

@@ -1,6 +1,6 @@
 //! The data of the server: its namespaces, and the settings, hooks and sessions that they share.
 
-use std::any::{Any, TypeId};
+use std::any::{Any, TypeId, type_name};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
@@ -65,10 +65,19 @@ pub(in crate::server) struct IoInner {
     /// The thread that registers the applications.
     pub(in crate::server) starting_thread: OnceLock<ThreadId>,
     pub(in crate::server) has_started: CancellationToken,
-    /// The tasks of `run_on_one_node`, and the token that stops them.
-    pub(in crate::server) single_tasks: (TaskTracker, CancellationToken),
+    pub(in crate::server) single_tasks: SingleTasks,
     /// Its task owns it, because it has sockets, which own the server.
     pub(in crate::server) copy_queue: Weak<CopyQueue>,
+}
+
+/// The tasks of `single_task.rs`.
+#[derive(Default)]
+pub(in crate::server) struct SingleTasks {
+    pub(in crate::server) tracker: TaskTracker,
+    /// Stops the tasks, but lets the current run of a periodic task finish.
+    pub(in crate::server) stop: CancellationToken,
+    /// Drops these runs too.
+    pub(in crate::server) abandon: CancellationToken,
 }
 
 /// One connection of a socket.
@@ -130,7 +139,7 @@ impl Io {
             own_metrics: ArcSwap::default(),
             starting_thread: OnceLock::new(),
             has_started: CancellationToken::new(),
-            single_tasks: Default::default(),
+            single_tasks: SingleTasks::default(),
             copy_queue,
         }))
     }
@@ -162,6 +171,22 @@ impl Io {
     /// Returns the value of this type that [`set_state`](Self::set_state) has stored.
     pub fn get_state<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
         self.0.states.load().get(&TypeId::of::<T>())?.clone().downcast().ok()
+    }
+
+    /// Returns a clone of the value of this type that [`set_state`](Self::set_state) has stored.
+    /// Hooks, which take no extractors, call it on [`Io::current`].
+    ///
+    /// # Panics
+    ///
+    /// Panics if there is no such value. [`get_state`](Self::get_state) returns `None` instead.
+    #[track_caller]
+    pub fn state<T: Clone + Send + Sync + 'static>(&self) -> T {
+        match self.get_state::<T>() {
+            Some(value) => T::clone(&value),
+            None => {
+                panic!("the state {} is missing; store it with Io::set_state", type_name::<T>())
+            }
+        }
     }
 
     /// Adds the program's own metrics to `/metrics` of the admin port. Each scrape calls `render`,
@@ -198,7 +223,17 @@ impl Io {
     }
 
     pub(crate) fn presence_hook(&self) -> Option<PresenceHook> {
-        self.0.presence_hook.load().as_deref().cloned()
+        let hook = self.0.presence_hook.load_full()?;
+        let io = self.clone();
+        Some(Arc::new(move |events| {
+            let hook = hook.clone();
+            Box::pin(io.run_hook(async move { hook(events).await }))
+        }))
+    }
+
+    /// Whether the application has called `close`.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.is_closed.load(Ordering::Relaxed)
     }
 
     pub(crate) fn connect_timeout(&self) -> std::time::Duration {

@@ -28,11 +28,11 @@ use tracing::debug;
 
 use super::base::error::Error;
 use super::base::{handler_calls, socketio2_clients};
-use super::broadcast::ack_emit::AckEmit;
 use super::broadcast::into_rooms::{IntoRooms, without_duplicates};
 use super::broadcast::operator::{Operator, check_event};
 use super::broadcast::receipts::Agreed;
 use super::broadcast::socket_details::{self, OwnerAnswer};
+use super::broadcast::typed_event::EventFor;
 use super::handlers::handler;
 use super::objects::handler_call::HandlerFuture;
 use super::objects::socket_object::{
@@ -75,7 +75,8 @@ impl Socket {
     ///
     /// In middleware, the client gets the event before it is connected. `Ok` does not mean that
     /// the client has received the event: use [`emit_with_ack`](Self::emit_with_ack) for that.
-    pub fn emit(&self, event: &str, args: impl Serialize) -> Agreed {
+    pub fn emit<A: Serialize>(&self, event: impl EventFor<A>, args: A) -> Agreed {
+        let event = event.event_name();
         match to_payload(Some(event), &args) {
             Ok(payload) => self.emit_payload(payload),
             Err(error) => Agreed::refused(Error::encode_event(event, error)),
@@ -112,8 +113,9 @@ impl Socket {
         self.emit("message", args)
     }
 
-    /// Sends an event, and expects an ack from the client. Read it with [`AckEmit::answer`].
-    pub fn emit_with_ack(&self, event: &str, args: impl Serialize) -> AckEmit {
+    /// Sends an event, and expects an ack from the client. Read it with
+    /// [`AckEmit::answer`](crate::server::AckEmit::answer).
+    pub fn emit_with_ack<E: EventFor<A>, A: Serialize>(&self, event: E, args: A) -> E::AckEmit {
         self.itself().emit_with_ack(event, args)
     }
 

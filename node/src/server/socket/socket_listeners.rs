@@ -11,8 +11,11 @@ use std::sync::atomic::{Ordering, fence};
 use crate::protocol::socketio::Payload;
 use crate::server::base::event_values::EventError;
 use crate::server::base::listeners::{HandlerList, ListenerId, Listeners};
+use crate::server::broadcast::typed_event::TypedEvent;
 use crate::server::handlers::handler;
 use crate::server::handlers::handler::{Handler, boxed};
+use crate::server::handlers::reserved_events::check_socket_event;
+use crate::server::handlers::typed_handler::{self, TypedHandler};
 use crate::server::objects::handler_call::{
     BoxEventMiddleware, BoxHandler, Context, Event, Occasion,
 };
@@ -31,19 +34,34 @@ impl Socket {
     ///
     /// The handlers of a socket end with it, so they may hold the `Socket` without leaking it.
     pub fn on<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
+        check_socket_event(event);
         let handler = boxed(handler);
         self.add_handler(|own| own.events.append(event, handler))
+    }
+
+    /// Like [`on`](Self::on), for a [`TypedEvent`]: see
+    /// [`NamespaceHandle::on_typed`](crate::server::NamespaceHandle::on_typed).
+    pub fn on_typed<P, A, S>(
+        &self,
+        event: TypedEvent<P, A>,
+        handler: impl TypedHandler<P, A, S>,
+    ) -> ListenerId {
+        check_socket_event(event.name());
+        let handler = typed_handler::boxed(handler);
+        self.add_handler(|own| own.events.append(event.name(), handler))
     }
 
     /// Like [`on`](Self::on), but the handler runs before those that this socket has already
     /// (`prependListener` in Node.js).
     pub fn prepend<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
+        check_socket_event(event);
         let handler = boxed(handler);
         self.add_handler(|own| own.events.prepend(event, handler))
     }
 
     /// Like [`on`](Self::on), but the handler runs only for the next event of this name.
     pub fn once<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
+        check_socket_event(event);
         let handler = boxed(handler);
         self.add_handler(|own| own.events.append_once(event, handler))
     }
@@ -51,6 +69,7 @@ impl Socket {
     /// Like [`once`](Self::once), but the handler runs before those that this socket has already
     /// (`prependOnceListener` in Node.js).
     pub fn prepend_once<Args>(&self, event: &str, handler: impl Handler<Args>) -> ListenerId {
+        check_socket_event(event);
         let handler = boxed(handler);
         self.add_handler(|own| own.events.prepend_once(event, handler))
     }

@@ -353,7 +353,8 @@ pub struct SocketUp {
     /// recover it.
     pub recovery: Option<RecoveryTerms>,
     /// Names the function of the application that has admitted the client to a dynamic namespace,
-    /// or is 0. The value of the newest socket applies to the namespace. From feature level 11 on.
+    /// or is 0: see `server/namespace/parent_keys.rs`. The value of the newest socket applies to the
+    /// namespace. From feature level 11 on.
     pub parent: u64,
 }
 

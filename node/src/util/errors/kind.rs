@@ -76,8 +76,8 @@ error_kinds! {
     BadTarget: "members takes only rooms, and the setting presence.rooms must have them",
     /// The call needs a higher feature level, which the cluster gets when all nodes are upgraded.
     Upgrading: "the call needs a newer version on all nodes",
-    /// The settings or the arguments do not allow this token or revocation.
-    Token: "the token cannot be signed or revoked",
+    /// The settings or the arguments do not allow this token or revocation, or a token is not valid.
+    Token: "the token cannot be signed, verified or revoked",
 }
 
 impl ErrorKind {

@@ -84,7 +84,8 @@ fn join_arrays(text: &mut Vec<u8>, start: usize) {
 
 /// Reads the arguments of an event, without its name. A tuple takes one argument for each field,
 /// `()` takes none, and any other type takes the first one. Missing arguments are read as `null`,
-/// and additional ones are ignored.
+/// and additional ones are ignored. A tuple or an array of fixed length that does not fit the
+/// arguments can also be read from an array in the first one.
 pub fn from_event<'a, T: Deserialize<'a>>(payload: &'a Payload) -> Result<T, serde_json::Error> {
     from_elements(payload, payload.args())
 }
@@ -106,8 +107,14 @@ fn from_elements<'a, T: Deserialize<'a>>(
     payload: &'a Payload,
     elements: Elements<'a>,
 ) -> Result<T, serde_json::Error> {
-    decode(payload, &payload.json, |reading| {
-        T::deserialize(ArgumentListDeserializer::new(elements.clone(), reading))
+    let read = |reading| T::deserialize(ArgumentListDeserializer::new(elements.clone(), reading));
+    decode(payload, &payload.json, read).or_else(|error| {
+        // Serde reads `[f64; 2]` like a tuple, but clients send such a value as one array.
+        let Some(array) = elements.clone().next().filter(|first| first.starts_with('[')) else {
+            return Err(error);
+        };
+        let read = |reading| T::deserialize(ArgumentDeserializer::new(array, reading));
+        decode(payload, array, read).or(Err(error))
     })
 }
 

@@ -1,0 +1,89 @@
+//! Tells the other nodes which parent a dynamic namespace has.
+//!
+//! A node can match a pattern by itself, but it cannot ask a function of `of_when` without a client.
+//! So each new socket stores a key of its parent (`SocketUp::parent`). The key of a function is its
+//! position among the application's functions, which a renamed or moved function keeps.
+//!
+//! Nodes of 0.2.0 expect a hash of the function's path instead, so that hash is written below
+//! feature level 12. It stays in the state until the namespace gets a new socket.
+
+use std::sync::Arc;
+
+use sha2::{Digest as _, Sha256};
+
+use crate::server::objects::namespace_object::ParentInner;
+use crate::server::objects::server_object::Io;
+use crate::state::{FeatureLevel, State};
+
+/// The key of a namespace without a parent, and of the children of built-in parents.
+const NO_KEY: u64 = 0;
+
+/// The key of each parent with a pattern. The name of a child tells which one it is.
+const PATTERN_KEY: u64 = 1;
+
+const FIRST_POSITION_KEY: u64 = 2;
+
+/// Hashes have 56 bits, so in practice none is below this value.
+const FIRST_HASH_KEY: u64 = 1 << 16;
+
+impl Io {
+    /// The key that 0.2.0 gives to the function with this path. The closures of one function have
+    /// the same path, and get consecutive keys.
+    pub(super) fn new_path_hash(&self, path: &str) -> u64 {
+        let hash = Sha256::digest(path).into_iter().take(7);
+        let first = 1 + hash.fold(0, |number, byte| number << 8 | u64::from(byte));
+        let parents = self.parents();
+        (first..)
+            .find(|key| parents.iter().all(|parent| parent.path_hash != Some(*key)))
+            .expect("the range is open")
+    }
+
+    fn function_parents(&self) -> Vec<Arc<ParentInner>> {
+        self.parents().iter().filter(|parent| parent.checks_each_client()).cloned().collect()
+    }
+
+    /// The key for the next socket of `name`, which is a child of `parent`.
+    pub(super) fn key_to_store(&self, name: &str, parent: &Arc<ParentInner>) -> u64 {
+        let Some(path_hash) = parent.path_hash else {
+            return if parent.matches(name) { PATTERN_KEY } else { NO_KEY };
+        };
+        let raft = self.cluster().raft();
+        let functions = self.function_parents();
+        if raft.feature_level() >= FeatureLevel::TWELFTH {
+            let earlier = functions.iter().take_while(|other| !Arc::ptr_eq(other, parent));
+            return FIRST_POSITION_KEY + earlier.count() as u64;
+        }
+        // The function may have had another path in the version that the old nodes run.
+        let hash_in_use = |state: &State| {
+            let others = state.namespaces().map(|other| state.parent_key(other));
+            std::iter::once(state.parent_key(name)).chain(others).find(|key| *key >= FIRST_HASH_KEY)
+        };
+        let is_only_function = functions.len() == 1;
+        is_only_function.then(|| raft.read_state(hash_in_use)).flatten().unwrap_or(path_hash)
+    }
+
+    /// The parent of the namespace `name`, whose sockets have stored `key`.
+    pub(super) fn parent_by_key(&self, name: &str, key: u64) -> Option<Arc<ParentInner>> {
+        match key {
+            NO_KEY => self.parent_by_name(name),
+            PATTERN_KEY => self.parent_by_pattern(name),
+            FIRST_POSITION_KEY..FIRST_HASH_KEY => {
+                self.function_parents().into_iter().nth((key - FIRST_POSITION_KEY) as usize)
+            }
+            FIRST_HASH_KEY.. => {
+                let functions = self.function_parents();
+                let is_only_function = functions.len() == 1;
+                functions.into_iter().find(|it| is_only_function || it.path_hash == Some(key))
+            }
+        }
+    }
+
+    pub(super) fn stored_key(&self, name: &str) -> u64 {
+        self.cluster().raft().read_state(|state| state.parent_key(name))
+    }
+
+    /// Whether a function of `of_when` has accepted the newest socket of `name`, on any node.
+    pub(super) fn is_child_of_function(&self, name: &str) -> bool {
+        self.stored_key(name) >= FIRST_POSITION_KEY
+    }
+}
