@@ -167,6 +167,15 @@ impl Node {
 
     /// Returns a layer for the application's HTTP server. It passes the requests of Socket.IO
     /// clients to this node, and all others to the application's own routes.
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// # async fn example(node: Node) -> anyhow::Result<()> {
+    /// let routes = axum::Router::new().route("/", axum::routing::get(async || "a shop"));
+    /// let app: axum::Router = routes.layer(node.layer());
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn layer(&self) -> EngineLayer {
         EngineLayer::new(self.transport.clone())
     }

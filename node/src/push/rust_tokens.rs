@@ -20,6 +20,16 @@ impl Io {
     ///
     /// `claims` is an object with the user in `sub`. It may also have `session`, `rooms`,
     /// `may_join`, `login`, and `expires_in` in seconds, as in the call `token` of the HTTP API.
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// use serde_json::json;
+    ///
+    /// # async fn example(io: Io) -> anyhow::Result<()> {
+    /// let token = io.sign_token(json!({"sub": 7, "rooms": ["auctions"], "expires_in": 600}))?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn sign_token(&self, claims: impl Serialize) -> Result<String, Error> {
         let Call::Token { claims, lifetime } = parse(CallName::Token, &to_value(claims)?)? else {
             unreachable!("the name selects the call")
@@ -62,6 +72,14 @@ impl Io {
 
     /// Disconnects a user on all nodes, and refuses all tokens that were signed for this user so
     /// far. `user` is a string or a whole number. Takes up to a second.
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// # async fn example(io: Io) -> anyhow::Result<()> {
+    /// io.revoke_tokens(7).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn revoke_tokens(
         &self,
         user: impl Serialize,

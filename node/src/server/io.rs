@@ -39,6 +39,19 @@ impl Io {
     }
 
     /// Like [`with`](Self::with): see [`NamespaceHandle::guard`](super::NamespaceHandle::guard).
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// use flotilla::extractors::Rejection;
+    ///
+    /// # async fn example(io: Io) -> anyhow::Result<()> {
+    /// io.guard(async |session: Session| match session.get().get("banned") {
+    ///     Some(_) => Err(Rejection::new("banned")),
+    ///     None => Ok(()),
+    /// });
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn guard<Args>(&self, middleware: impl Middleware<Args>) -> &Self {
         self.with(guard::adapt(middleware))
     }

@@ -6,6 +6,8 @@
 //! `emit`, `join`, `leave` and similar calls act when you call them, in the order of the calls.
 //! They return a future. Await it to learn the outcome, or drop it.
 //!
+//! A [`TypedEvent`] lets the compiler check the payload and the ack of an event.
+//!
 //! # From Socket.IO for Node.js
 //!
 //! Most calls keep their names, in snake case. Properties become methods. These differ:
@@ -58,6 +60,8 @@ mod guide {
     mod handlers {}
     #[doc = include_str!("../../../docs/server-api/emitting.md")]
     mod emitting {}
+    #[doc = include_str!("../../../docs/server-api/testing.md")]
+    mod testing {}
 }
 
 pub(crate) mod auth;

@@ -81,6 +81,7 @@ fn printed_command_for_development_accepts_the_settings() {
         (&[][..], "--no-tokens"),
         (&["--backend=python", "--shared-state"], "--no-tokens"),
         (&["--backend=http"], "--no-workers"),
+        (&["--backend=rust"], "--nodes 3"),
     ] {
         let project = Project::new();
         let printed = project.init(flags);
@@ -88,7 +89,8 @@ fn printed_command_for_development_accepts_the_settings() {
             if flags == ["--backend=http"] { "Recovery is on" } else { "Recovery is off" };
         assert_has(&printed, recovery);
         assert_has(&printed, "docs/checklist.md");
-        let command = printed.lines().find_map(|line| line.strip_prefix("  flotilla ")).unwrap();
+        let program = if flags == ["--backend=rust"] { "  cargo run -- " } else { "  flotilla " };
+        let command = printed.lines().find_map(|line| line.strip_prefix(program)).unwrap();
         assert!(command.ends_with(ending), "{command}");
         let checked = project.flotilla().args(command.split(' ')).arg("--check-config").output();
         assert_eq!(stdout(checked.unwrap()), "the settings are right\n");

@@ -11,10 +11,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-// This example brings its own test.
+// These two examples bring their own tests.
 #[allow(dead_code, reason = "the tests do not call `main`")]
 #[path = "../../examples/axum.rs"]
 mod axum_application;
+#[allow(dead_code, reason = "the tests do not call `main`")]
+#[path = "../../examples/deliveries.rs"]
+mod deliveries;
 #[allow(dead_code, reason = "the tests do not call `main`")]
 #[path = "../../examples/from_socketio.rs"]
 mod from_socketio;

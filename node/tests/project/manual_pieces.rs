@@ -13,7 +13,7 @@ use flotilla::config::RecoveryConfig;
 use flotilla::extractors::Rejection;
 use flotilla::prelude::*;
 use flotilla::server::{Projector, SessionId};
-use flotilla::testing::TestClient;
+use flotilla::testing::{TestClient, TestError};
 use flotilla::{Program, apps, node};
 use serde_json::json;
 
@@ -64,6 +64,12 @@ fn server(io: &Io, name: &str, mode: DeliveryMode, id: SessionId) -> Done {
     RecoveryConfig::default();
     io.of(name);
     io.of("/chat");
+    io.of("chat");
+    Io::current();
+    io.state::<u8>();
+    io.verify_token("token");
+    let _ = (Rejection::internal(error), Rejection::with_data("no", json!(1)));
+    let _ = |error| matches!(error, TestError::ErrorAck { .. });
     io.of_mode(name, mode);
     io.of_pattern("^/chat/[^/]+$")?;
     io.namespaces();

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Code that must not compile, and a part of the expected error message.
-const MISTAKES: [(&str, &str); 8] = [
+const MISTAKES: [(&str, &str); 15] = [
     (r#"io.of("/").on("a", async |_: Socket, room: String| drop(room))"#, "cannot take `"),
     (r#"io.of("/").on("a", greet)"#, "a handler cannot take `&str`"),
     (r#"io.of("/").on("a", async |_: Data<Order>| {})"#, "Order: serde::Deserialize<"),
@@ -12,6 +12,13 @@ const MISTAKES: [(&str, &str); 8] = [
     (r#"io.of("/").on("a", async |socket: Socket| socket.id())"#, "a handler cannot return `"),
     (r#"io.of("/").on("a", "b")"#, "has to be an `async` function"),
     (r#"io.to(7).emit("a", ())"#, "does not name a room"),
+    (r#"io.emit(ADD, "one")"#, "is not an event that can carry `&str`"),
+    (r#"io.to("a").emit_with_ack(ADD, (1, 2)).answer::<String>()"#, "takes 0 generic arguments"),
+    (r#"io.of("/").on_typed(ADD, async |_: Data<String>| 1)"#, "Data<"),
+    (r#"io.of("/").on_typed(ADD, async |_: flotilla::server::Ack| 1)"#, "return the ack instead"),
+    (r#"io.of("/").on_typed(ADD, async || "one")"#, "with the ack `i64` cannot return"),
+    (r#"io.of("/").on(ADD, async || {})"#, "call `on_typed`"),
+    (r#"io.run_periodically("a", Default::default(), async |_: Socket| {})"#, "task cannot take"),
     // The compiler offers to remove any extra argument. Before that, it quotes the signature.
     (
         r#"let _ = |api: &ApiHandle| api.emit("a", 1, "filter")"#,
@@ -21,7 +28,9 @@ const MISTAKES: [(&str, &str); 8] = [
 
 const HEAD: &str = "
 use flotilla::apps::api::ApiHandle;
-use flotilla::server::{Data, Io, Socket};
+use flotilla::server::{Data, Io, Socket, TypedEvent};
+
+const ADD: TypedEvent<(i64, i64), i64> = TypedEvent::new(\"add\");
 
 struct Order;
 

@@ -1,9 +1,12 @@
-//! Tests that clients can connect to `/` whatever the application has registered.
+//! Tests that clients can connect to `/` whatever the application has registered, and the
+//! rules for the names of namespaces and events.
 
 use flotilla::server::{Ack, Io};
 use serde_json::Value;
 
+use super::short_forms::capture_warnings;
 use crate::common::client::Client;
+use crate::common::roaming;
 use crate::common::{start, start_with, until};
 
 #[tokio::test]
@@ -57,4 +60,37 @@ async fn main_namespace_is_the_child_of_a_parent_that_allows_it() {
 async fn node_without_others_leads_its_cluster() {
     let node = start(|_io| {}).await;
     until("the node to lead", async || node.io().is_leader().then_some(())).await;
+}
+
+#[tokio::test]
+async fn name_without_a_slash_gets_one() {
+    let node = start(|io| drop(io.of("chat"))).await;
+    let mut client = node.open().await;
+    client.connect("/chat", "").await;
+    node.io().of("chat").emit("news", ()).await.unwrap();
+    client.expect(r#"2/chat,["news"]"#).await;
+    assert!(node.io().has_namespace("chat"));
+}
+
+#[tokio::test]
+#[should_panic(expected = "call on_connect")]
+async fn handler_for_a_reserved_event_fails_the_start() {
+    start(|io| _ = io.of("/").on("connection", async || {})).await;
+}
+
+#[tokio::test]
+async fn later_handler_for_a_reserved_event_is_logged() {
+    let (log, _guard) = capture_warnings();
+    let node = start(|_io| {}).await;
+    node.io().of("/").on("disconnect", async || {});
+    assert!(log.text().contains("call on_disconnect"), "{}", log.text());
+}
+
+#[tokio::test]
+async fn closed_server_is_not_ready() {
+    let node = start(|_io| {}).await;
+    node.io().close().await;
+    let request = roaming::send(node.node.addresses().admin, "GET /readyz HTTP/1.1\r\n", b"").await;
+    let body = roaming::receive(request).await.body;
+    assert!(body.contains("has closed the server"), "{body}");
 }

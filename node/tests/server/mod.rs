@@ -27,5 +27,7 @@ mod session_layer;
 mod sessions;
 mod short_forms;
 mod single_task;
+mod tenants;
 mod test_client;
 mod tokens;
+mod typed_events;

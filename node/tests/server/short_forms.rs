@@ -75,15 +75,15 @@ async fn error_of_a_handler_is_the_ack_unless_there_is_another() {
 
 /// The captured log output of a test.
 #[derive(Clone, Default)]
-struct Written(Arc<Mutex<Vec<u8>>>);
+pub(super) struct Written(Arc<Mutex<Vec<u8>>>);
 
 impl Written {
-    fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
     }
 }
 
-fn capture_warnings() -> (Written, tracing::subscriber::DefaultGuard) {
+pub(super) fn capture_warnings() -> (Written, tracing::subscriber::DefaultGuard) {
     let written = Written::default();
     let writer = written.clone();
     let log = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_ansi(false);

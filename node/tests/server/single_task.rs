@@ -1,10 +1,14 @@
 //! A task runs on one node of a cluster. The simulation checks it with partitions and crashes.
 
 use std::future::pending;
+use std::time::Duration;
 
+use flotilla::config::Config;
+use flotilla::extractors::{Epoch, State};
 use flotilla::server::Io;
 
-use crate::common::{Notes, note, noted, start_three};
+use super::short_forms::capture_warnings;
+use crate::common::{Notes, note, noted, start, start_three, start_with};
 
 struct NoteOnDrop(Notes, u64);
 
@@ -39,4 +43,49 @@ async fn task_starts_again_after_an_error_and_ends_before_it_moves() {
         .unzip();
     assert_eq!(steps, ["start", "end", "start", "end", "start"]);
     assert!(epochs[..4] == [epochs[0]; 4] && epochs[4] > epochs[0], "{notes:?}");
+}
+
+#[tokio::test]
+async fn drain_lets_a_periodic_run_finish_and_names_the_tasks_that_it_drops() {
+    let (log, _guard) = capture_warnings();
+    let notes = Notes::default();
+    let short_drain = |config: &mut Config| config.drain_timeout = Duration::from_secs(6);
+    let node = start_with("n1", Vec::new(), short_drain, |io| {
+        io.set_state(notes.clone());
+        let period = Duration::from_millis(1);
+        io.run_periodically("payouts", period, async |State(notes): State<Notes>, _: Epoch| {
+            note(&notes, "begin");
+            while notes.lock().unwrap().len() < 3 {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            Io::current().emit("paid", ()).await?;
+            note(&notes, "end");
+            anyhow::Ok(())
+        });
+        io.run_periodically("stuck", period, async |State(notes): State<Notes>| {
+            note(&notes, "begin");
+            pending::<()>().await;
+        });
+    })
+    .await;
+    noted(&notes, 2).await;
+    let (drained, ()) = tokio::join!(biased; node.node.drain(), async {
+        // The drain stops the tasks after a timer of zero length, which fires before this one.
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        note(&notes, "drain");
+    });
+    drained.unwrap();
+    assert_eq!(*notes.lock().unwrap(), ["begin", "begin", "drain", "end"]);
+    let log = log.text();
+    let dropped: Vec<_> = log.lines().filter(|line| line.contains("task was dropped")).collect();
+    assert!(matches!(dropped[..], [line] if line.contains("stuck")), "{log}");
+}
+
+#[tokio::test]
+async fn task_that_is_registered_after_startup_is_reported() {
+    let (log, _guard) = capture_warnings();
+    let node = start(|_io| {}).await;
+    node.io().run_on_one_node("export", async |_io, _epoch| Ok(()));
+    let log = log.text();
+    assert!(log.contains("registered after startup") && log.contains("export"), "{log}");
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use flotilla::prelude::*;
-use flotilla::testing::{self, TestClient, TestError};
+use flotilla::testing::{self, TestClient, TestCluster, TestError};
 
 use crate::common::capture_log;
 
@@ -58,5 +58,25 @@ async fn silent_server_gives_a_timeout() -> anyhow::Result<()> {
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let client = TestClient::builder(silent.local_addr()?).timeout(Duration::from_millis(10));
     assert!(matches!(client.connect().await, Err(TestError::Timeout(_))));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_recovers_at_another_node_after_its_node_is_killed() -> anyhow::Result<()> {
+    const NEWS: TypedEvent<u8> = TypedEvent::new("news");
+    capture_log();
+    let data = tempfile::tempdir()?;
+    let register = |io: &Io| drop(io.of_recoverable("/", RecoveryConfig::default()));
+    let mut cluster = TestCluster::start(data.path(), register).await?;
+    let mut client = cluster.client(2).connect().await?;
+    let id = client.id().to_owned();
+    cluster.io(0).emit(NEWS, 1).await?;
+    assert_eq!(client.wait_for(NEWS).await?, 1);
+
+    cluster.kill(2);
+    cluster.io(0).emit(NEWS, 2).await?;
+    client.reconnect(cluster.address(1)).await?;
+    assert!(client.recovered() && client.id() == id);
+    assert_eq!(client.wait_for(NEWS).await?, 2);
     Ok(())
 }

@@ -21,6 +21,17 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 ///
 /// It reconnects only when you call [`reconnect`](Self::reconnect), and answers pings only while one
 /// of its calls waits. Dropping it closes the connection.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// use flotilla::testing::TestClient;
+///
+/// # async fn example(node: Node) -> anyhow::Result<()> {
+/// let mut client = TestClient::builder(node.addresses().listen).namespace("/chat").connect().await?;
+/// assert_eq!(client.ask::<String>("ping", ()).await?, "pong");
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct TestClient {
     options: TestClientBuilder,

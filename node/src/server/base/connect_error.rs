@@ -6,6 +6,14 @@ use serde_json::Value;
 use crate::protocol::socketio::to_json;
 
 /// The error with which middleware rejects a client. The client gets it as `connect_error`.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(namespace: NamespaceHandle) -> anyhow::Result<()> {
+/// namespace.with(async |_socket: Socket| Err(ConnectError::new("closed for maintenance")));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug, PartialEq, Serialize, thiserror::Error)]
 #[error("{message}")]
 pub struct ConnectError {

@@ -7,6 +7,16 @@ use crate::util::errors::ErrorKind;
 ///
 /// [`Agreed::detailed`](crate::server::Agreed::detailed) and
 /// [`SessionUpdate::detailed`](crate::server::SessionUpdate::detailed) return this error.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(io: Io) -> anyhow::Result<()> {
+/// if let Err(error) = io.emit("news", 1).detailed().await {
+///     println!("{error}; worth a retry: {}", error.kind().is_temporary());
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 #[non_exhaustive]

@@ -28,6 +28,16 @@ impl EventError {
 
 /// The arguments of an event as the client sent them. Use this type to pass them on without
 /// decoding or copying them.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(namespace: NamespaceHandle) -> anyhow::Result<()> {
+/// namespace.on("say", async |socket: Socket, args: Args| {
+///     socket.broadcast().emit_payload(args.into_event("said"))
+/// });
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Args {
     pub(in crate::server) event: Payload,
@@ -54,6 +64,16 @@ impl Args {
 /// The reason of a disconnect, as in Socket.IO: for example `transport close` or `ping timeout`.
 ///
 /// Flotilla adds the reason `slow consumer`: the queue of packets for the client was full.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(namespace: NamespaceHandle) -> anyhow::Result<()> {
+/// namespace.on_disconnect(async |socket: Socket, Reason(reason): Reason| {
+///     println!("{} has left: {reason}", socket.id());
+/// });
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reason(pub &'static str);
 
@@ -68,6 +88,14 @@ impl Reason {
 
 /// Why an argument of a handler is missing. The handler does not run then, unless it takes a
 /// `Result<_, ExtractError>`.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(namespace: NamespaceHandle) -> anyhow::Result<()> {
+/// namespace.on("age", async |age: Result<Data<u8>, ExtractError>, ack: Ack| ack.send(age.is_ok()));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, thiserror::Error)]
 pub enum ExtractError {
     /// The data from the client does not fit the type.

@@ -9,6 +9,15 @@ use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
 /// Identifies a listener, so that you can remove it. Unique within the process.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(socket: Socket) -> anyhow::Result<()> {
+/// let listener = socket.on("ping", async |ack: Ack| ack.send("pong"));
+/// socket.remove_listener(listener);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListenerId(u64);
 

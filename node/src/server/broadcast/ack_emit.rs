@@ -36,6 +36,14 @@ pub enum AckError {
 ///
 /// The event has been sent already. Await this value to get the answers of all recipients, or call
 /// [`answer`](Self::answer) if there is one recipient.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(socket: Socket) -> anyhow::Result<()> {
+/// let sum: i64 = socket.emit_with_ack("add", (1, 2)).answer().await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 #[must_use = "the answers are dropped with it; to ask for none, use emit"]
 pub struct AckEmit {

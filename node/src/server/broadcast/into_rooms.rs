@@ -10,6 +10,16 @@ use crate::state::{Rooms, SocketId};
 
 /// One room or several rooms: a string, a [`SocketId`], a reference to one of these, or an array, a
 /// slice or a `Vec` of them.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(socket: Socket) -> anyhow::Result<()> {
+/// socket.join("lobby");
+/// socket.join(["news", "sports"]);
+/// socket.join(format!("team {}", 7));
+/// # Ok(())
+/// # }
+/// ```
 #[diagnostic::on_unimplemented(
     message = "`{Self}` does not name a room",
     label = "this is neither a room nor a list of rooms",

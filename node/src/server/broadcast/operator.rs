@@ -44,6 +44,14 @@ pub(crate) const DEFAULT_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// Without further calls, an operator selects all sockets of the namespace. A socket that is in
 /// several of the selected rooms gets an event once.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(io: Io) -> anyhow::Result<()> {
+/// io.to("players").except("muted").emit("chat", ("ann", "hello")).await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Operator {
     /// May be retired, if its dynamic namespace has been removed. A retired adapter can read the
@@ -110,6 +118,16 @@ impl Operator {
     /// `filter` is an object of strings, numbers, booleans and `null`. With `{}` or any other value,
     /// the following call fails with [`Filter`](super::receipts::EmitError::Filter). `null` does not
     /// match a missing key. After a second call, a session must match both filters.
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// use serde_json::json;
+    ///
+    /// # async fn example(io: Io) -> anyhow::Result<()> {
+    /// io.operator().session(json!({"team": "red"})).emit("news", "we lead").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn session(mut self, filter: impl Serialize) -> Self {
         let value = serde_json::to_value(filter).unwrap_or_default();
         let filter = match SessionFilter::try_from(value) {
@@ -162,6 +180,14 @@ impl Operator {
     /// Sends the event only to clients that can receive it immediately. For other clients, for
     /// example between two polling requests, the event is lost. Such an emit is always
     /// [direct](Self::direct).
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// # async fn example(socket: Socket) -> anyhow::Result<()> {
+    /// socket.broadcast().volatile().emit("cursor", (120, 80));
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn volatile(mut self) -> Self {
         self.flags.volatile = true;
         self
@@ -275,6 +301,16 @@ impl Operator {
     /// operator with an exclusion, a filter or [`local`](Self::local) fails with `BadTarget`. Reads
     /// this node's copy of the state, so this call does not wait. A change shows after about 250 ms.
     /// After a join or a leave, use [`current_members`](Self::current_members).
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// # async fn example(io: Io) -> anyhow::Result<()> {
+    /// for member in io.to("doc:7").members()? {
+    ///     println!("{} is editing", member.user);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn members(&self) -> Result<Vec<RoomMember>, Error> {
         Ok(self.member_lists()?.to_values())
     }
@@ -312,6 +348,14 @@ impl Operator {
     /// Makes the selected sockets join the rooms. If a socket would have too many rooms, the
     /// others still join, and the call fails with
     /// [`TooManyRooms`](super::receipts::EmitError::TooManyRooms).
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// # async fn example(io: Io) -> anyhow::Result<()> {
+    /// io.to("waiting").sockets_join("game").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn sockets_join(&self, rooms: impl IntoRooms) -> Agreed {
         let rooms = without_duplicates(rooms.into_rooms());
         self.propose(|target| self.adapter.current_or_retired().join_matching(target, rooms))

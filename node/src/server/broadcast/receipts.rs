@@ -114,6 +114,15 @@ impl From<ProposeError> for EmitError {
 ///
 /// If you drop this value without awaiting it, the node logs a failure, and the next
 /// [`Ack`](crate::server::Ack) of your handler depends on the outcome.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(socket: Socket) -> anyhow::Result<()> {
+/// socket.join("staff"); // takes effect without an await
+/// socket.emit("promoted", ()).await?; // returns the outcome
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Agreed {
     state: AgreedState,

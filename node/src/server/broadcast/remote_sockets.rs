@@ -15,6 +15,16 @@ use crate::server::base::socketio2_clients;
 use crate::state::{NodeId, SessionId, SocketId};
 
 /// A socket on any node (`RemoteSocket` in Socket.IO), as it was when it was fetched.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(io: Io) -> anyhow::Result<()> {
+/// for socket in io.to("players").fetch_sockets() {
+///     socket.emit("your rooms", &socket.rooms);
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct RemoteSocket {
     pub id: SocketId,

@@ -31,6 +31,16 @@ pub struct SocketDetails {
 }
 
 /// Sockets with their details.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(io: Io) -> anyhow::Result<()> {
+/// for (socket, details) in io.to("players").fetch_details().await.sockets {
+///     println!("{}: {:?}", socket.id, details.map(|details| details.data));
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct FetchedSockets {
     /// The details are `None` if the node of the socket could not be reached or did not answer in

@@ -50,6 +50,14 @@ impl Drop for AckGuard {
 ///
 /// If the client did not ask for an ack, the answer is not sent. If several handlers answer the
 /// same event, only the first answer is sent.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(namespace: NamespaceHandle) -> anyhow::Result<()> {
+/// namespace.on("double", async |Data(number): Data<i64>, ack: Ack| ack.send(2 * number));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Ack {
     guard: AckGuard,

@@ -25,6 +25,19 @@ use crate::server::session::Session;
 /// | [`Reason`] | `on_disconnecting`, `on_disconnect`, `on_close` |
 /// | [`EventError`] | `on_error` |
 /// | [`Transport`] | `on_upgrade` |
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// use flotilla::server::{Context, FromContext};
+///
+/// struct Address(String);
+///
+/// impl FromContext for Address {
+///     fn from_context(context: &Context<'_>) -> Result<Self, ExtractError> {
+///         Ok(Self(context.socket.handshake_details().address.to_string()))
+///     }
+/// }
+/// ```
 #[diagnostic::on_unimplemented(
     message = "a handler cannot take `{Self}`",
     label = "this handler has an argument of the type `{Self}`",
@@ -71,6 +84,15 @@ impl FromContext for Session {
 /// for each event, and counts `flotilla_events_refused_total`. If no other handler answers, the ack
 /// is `{"error": {"message": …}}`. A string that the client has cut in the middle of a character
 /// ends in U+FFFD.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(namespace: NamespaceHandle) -> anyhow::Result<()> {
+/// // socket.emit("move", "e2", "e4")
+/// namespace.on("move", async |Data((from, to)): Data<(String, String)>| println!("{from}-{to}"));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Data<T>(pub T);
 
@@ -110,6 +132,14 @@ impl FromContext for Ack {
 }
 
 /// The name of the event.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(namespace: NamespaceHandle) -> anyhow::Result<()> {
+/// namespace.on_fallback(async |EventName(name): EventName| println!("no handler for {name}"));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct EventName(pub String);
 
@@ -124,6 +154,19 @@ impl FromContext for EventName {
 
 /// The decoded `auth` option of the client (`socket.handshake.auth` in Socket.IO). It is `null` if
 /// the client has not set it.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(namespace: NamespaceHandle) -> anyhow::Result<()> {
+/// #[derive(serde::Deserialize)]
+/// struct Login {
+///     name: String,
+/// }
+///
+/// namespace.on_connect(async |socket: Socket, Auth(login): Auth<Login>| socket.join(login.name));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Auth<T>(pub T);
 

@@ -27,6 +27,20 @@ use crate::util::limits::WarningLimit;
 /// `Result<(), Rejection>`.
 ///
 /// If an extractor fails, the function does not run, and the client is rejected.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// use flotilla::extractors::Rejection;
+///
+/// # async fn example(namespace: NamespaceHandle) -> anyhow::Result<()> {
+/// async fn require_name(Auth(auth): Auth<serde_json::Value>) -> Result<(), Rejection> {
+///     if auth["name"].is_string() { Ok(()) } else { Err(Rejection::new("who are you?")) }
+/// }
+///
+/// namespace.guard(require_name);
+/// # Ok(())
+/// # }
+/// ```
 #[diagnostic::on_unimplemented(
     message = "middleware has to be an `async` function that returns `Result<(), Rejection>`",
     label = "this cannot check a client",

@@ -32,6 +32,18 @@ use crate::util::limits::{WarningLimit, shorten};
 ///
 /// An event that arrives while the node closes its connection for a planned operation, such as a
 /// drain, gets no ack. If it came by WebSocket, its handler still runs.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(namespace: NamespaceHandle) -> anyhow::Result<()> {
+/// async fn greet(socket: Socket, Data(name): Data<String>) {
+///     socket.emit("hello", name);
+/// }
+///
+/// namespace.on("greet", greet).on("ping", async |ack: Ack| ack.send("pong"));
+/// # Ok(())
+/// # }
+/// ```
 #[diagnostic::on_unimplemented(
     message = "a handler has to be an `async` function with up to six arguments",
     label = "this cannot handle an event",

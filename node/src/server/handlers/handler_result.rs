@@ -32,6 +32,14 @@ use crate::util::limits::{WarningLimit, shorten};
 ///
 /// The node logs an error as a warning once a minute for each event, and otherwise at `debug`. For
 /// several kinds of errors, use `Box<dyn Error + Send + Sync>`.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// async fn enter(socket: Socket, Data(room): Data<String>, ack: Ack) -> Result<(), EmitError> {
+///     socket.join(room).await?;
+///     ack.send("entered")
+/// }
+/// ```
 #[diagnostic::on_unimplemented(
     message = "a handler cannot return `{Self}`",
     label = "this handler returns `{Self}`",

@@ -8,6 +8,20 @@ use crate::server::objects::handler_call::Context;
 
 /// A clone of the value that [`Io::set_state`](crate::server::Io::set_state) has stored, such as a
 /// database pool. Put a value that is expensive to clone into an `Arc`.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// use flotilla::extractors::State;
+///
+/// # async fn example(io: Io) -> anyhow::Result<()> {
+/// #[derive(Clone)]
+/// struct Motto(&'static str);
+///
+/// io.set_state(Motto("carpe diem"));
+/// io.of("/").on("motto", async |State(motto): State<Motto>, ack: Ack| ack.send(motto.0));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct State<T>(pub T);
 
@@ -16,12 +30,41 @@ pub struct State<T>(pub T);
 ///
 /// A recovered socket has lost its extensions. Middleware sets them again only if the recovery has
 /// `skip_middlewares = false`.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// use flotilla::extractors::Extension;
+///
+/// # async fn example(socket: Socket) -> anyhow::Result<()> {
+/// #[derive(Clone)]
+/// struct User(u64);
+///
+/// socket.set_extension(User(7));
+/// socket.on("who", async |Extension(user): Extension<User>, ack: Ack| ack.send(user.0));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Extension<T>(pub T);
 
 /// A clone of an extension of the HTTP request that opened the connection. A tower layer around
 /// [`Node::layer`](crate::node::Node::layer) inserts it, or a hook of
 /// [`Io::engine`](crate::server::Io::engine).
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// use flotilla::extractors::HttpExtension;
+///
+/// # async fn example(namespace: NamespaceHandle) -> anyhow::Result<()> {
+/// #[derive(Clone)]
+/// struct Tenant(String);
+///
+/// namespace.on_connect(async |socket: Socket, HttpExtension(tenant): HttpExtension<Tenant>| {
+///     socket.join(tenant.0)
+/// });
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct HttpExtension<T>(pub T);
 

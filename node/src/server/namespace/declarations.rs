@@ -47,6 +47,14 @@ impl Io {
     ///
     /// At the start, this also changes a namespace that [`of`](Self::of) has declared. It panics
     /// there if it contradicts an earlier call. Later, it logs an error for a namespace that exists.
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// # async fn example(io: Io) -> anyhow::Result<()> {
+    /// io.of_mode("/positions", DeliveryMode::Direct);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn of_mode(&self, name: &str, mode: DeliveryMode) -> NamespaceHandle {
         self.declare(name, AskedDelivery { mode: Some(mode), recovery: None })
     }
@@ -57,6 +65,18 @@ impl Io {
     ///
     /// All nodes must use the same `recovery`. The node's settings for this namespace take
     /// precedence. Of `[recovery]`, only `skip_middlewares = false` applies.
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// # async fn example(io: Io) -> anyhow::Result<()> {
+    /// io.of_recoverable("/chat", RecoveryConfig::default()).on_connect(async |socket: Socket| {
+    ///     if !socket.recovered() {
+    ///         socket.join("lobby");
+    ///     }
+    /// });
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn of_recoverable(&self, name: &str, recovery: RecoveryConfig) -> NamespaceHandle {
         let mode = Some(DeliveryMode::Replicated);
         self.declare(name, AskedDelivery { mode, recovery: Some(recovery) })

@@ -46,6 +46,14 @@ impl Io {
     ///
     /// The cluster keeps up to 100,000 such sockets, each for up to an hour, until the hook has
     /// run for them. A later hook of the same node replaces this one.
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// # async fn example(io: Io) -> anyhow::Result<()> {
+    /// io.on_socket_gone(async |socket| println!("{} is gone: {}", socket.id, socket.reason));
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn on_socket_gone<F, Fut>(&self, hook: F)
     where
         F: Fn(GoneSocket) -> Fut + Send + Sync + 'static,

@@ -175,6 +175,20 @@ impl NamespaceHandle {
     /// leave is reported when it has been committed.
     ///
     /// The events include the rooms that are named after sockets.
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// use flotilla::server::RoomEvent;
+    ///
+    /// # async fn example(namespace: NamespaceHandle) -> anyhow::Result<()> {
+    /// namespace.on_room_event(|event| {
+    ///     if let RoomEvent::Deleted { room } = event {
+    ///         println!("{room} is empty on this node");
+    ///     }
+    /// });
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn on_room_event(&self, listener: impl Fn(RoomEvent) + Send + Sync + 'static) -> &Self {
         self.0.adapter.current_or_create().watch_rooms(listener);
         self

@@ -155,6 +155,14 @@ impl Io {
     /// connect to it (the event `new_namespace` in Socket.IO).
     ///
     /// The hook must not block: each thread that connects a client to the namespace waits for it.
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// # async fn example(io: Io) -> anyhow::Result<()> {
+    /// io.on_new_namespace(|namespace| println!("{} was created", namespace.name()));
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn on_new_namespace(&self, hook: impl Fn(NamespaceHandle) + Send + Sync + 'static) {
         let hook: NewNamespace = Arc::new(hook);
         self.0.new_namespace.rcu(|hooks| {

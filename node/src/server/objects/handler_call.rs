@@ -151,6 +151,19 @@ impl std::fmt::Debug for AnswerRecord {
 }
 
 /// An event of a client, as the middleware of [`Socket::with`] gets it.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// use flotilla::server::{Event, EventError};
+///
+/// # async fn example(socket: Socket) -> anyhow::Result<()> {
+/// socket.with(async |event: Event| match event.name() {
+///     "delete" => Err(EventError::new("read only")),
+///     _ => Ok(()),
+/// });
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Event {
     socket: Socket,
@@ -190,6 +203,18 @@ impl Event {
 }
 
 /// An event from the application on another node (`serverSideEmit` in Socket.IO).
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(io: Io) -> anyhow::Result<()> {
+/// io.of("/").on_server_event("count", async |event: ServerEvent| {
+///     let clients = event.io().clients_count();
+///     event.answer(clients).expect("a number is JSON");
+/// });
+/// let answers = io.server_side_emit_with_ack("count", ()).await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct ServerEvent {
     from: NodeId,

@@ -22,6 +22,16 @@ use crate::util::lock::Lock as _;
 /// namespace on all nodes.
 ///
 /// A clone is cheap, and is the same namespace.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(io: Io) -> anyhow::Result<()> {
+/// let chat = io.of("/chat");
+/// chat.on_connect(async |socket: Socket| socket.join("lobby"));
+/// chat.to("lobby").emit("news", "we are open").await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct NamespaceHandle(pub(crate) Arc<NamespaceInner>);
 

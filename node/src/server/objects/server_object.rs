@@ -36,6 +36,16 @@ use crate::util::limits::Rate;
 /// [`emit`](Self::emit) and [`to`](Self::to) are short for the same call on the namespace `/`.
 ///
 /// A clone is cheap, and is the same server.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(io: Io) -> anyhow::Result<()> {
+/// io.of("/chat").on("say", async |io: Io, Data(text): Data<String>| {
+///     io.of("/chat").emit("said", text)
+/// });
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Io(pub(in crate::server) Arc<IoInner>);
 
@@ -191,6 +201,14 @@ impl Io {
 
     /// Adds the program's own metrics to `/metrics` of the admin port. Each scrape calls `render`,
     /// which must return the text format of Prometheus, and must not block.
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// # async fn example(io: Io) -> anyhow::Result<()> {
+    /// io.add_metrics(|| "# TYPE shop_open gauge\nshop_open 1\n".to_owned());
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn add_metrics(&self, render: impl Fn() -> String + Send + Sync + 'static) -> &Self {
         let render: RenderMetrics = Arc::new(render);
         self.0.own_metrics.rcu(|all| [all.as_slice(), std::slice::from_ref(&render)].concat());
@@ -203,6 +221,14 @@ impl Io {
 
     /// Returns the hooks for the HTTP requests of this node: middleware, handshakes, headers and
     /// errors (`io.engine` in Socket.IO).
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// # async fn example(io: Io) -> anyhow::Result<()> {
+    /// io.engine().page("/about", "text/plain", || "a shop".into());
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn engine(&self) -> &Engine {
         &self.0.engine
     }
@@ -213,6 +239,19 @@ impl Io {
     /// Register it on every node. The leader calls it with one batch at a time, in order. It repeats
     /// the events until the hook returns `Ok` within `webhook.timeout`. So store the last `seq` together
     /// with the changes, and skip the events up to it. A later hook replaces this one.
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// # async fn example(io: Io) -> anyhow::Result<()> {
+    /// io.on_presence(async |events| {
+    ///     for event in events {
+    ///         println!("{} {:?} {}", event.user, event.kind, event.room);
+    ///     }
+    ///     Ok(())
+    /// });
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn on_presence<F, Fut>(&self, hook: F)
     where
         F: Fn(Vec<PresenceEvent>) -> Fut + Send + Sync + 'static,

@@ -34,6 +34,16 @@ use crate::util::lock::Lock as _;
 ///
 /// A `Socket` exists on the node that the client is connected to. For sockets of other nodes, see
 /// [`RemoteSocket`](crate::server::RemoteSocket). A clone is cheap, and is the same socket.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(socket: Socket) -> anyhow::Result<()> {
+/// socket.join("lobby").await?;
+/// socket.emit("welcome", socket.id());
+/// socket.to("lobby").emit("entered", socket.id());
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Socket(pub(in crate::server) Arc<SocketInner>);
 

@@ -28,6 +28,14 @@ use crate::transport::EitherBody;
 /// | destroys its session, or has the cookie of a session that has ended | deletes the cookie |
 /// | has a cookie with an invalid signature | status 403, deletes the cookie |
 /// | has a session that this node does not know, while there is no quorum | status 503 |
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(node: Node) -> anyhow::Result<()> {
+/// let app: axum::Router = axum::Router::new().layer(node.session_layer()).layer(node.layer());
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct SessionLayer {
     io: Io,

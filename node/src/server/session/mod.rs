@@ -36,6 +36,15 @@ pub use http_layer::{SessionLayer, SessionService};
 /// requests share the session, on all nodes. The session ends when nobody has used it for
 /// `session.max_age`. Without this setting, each connection has a session of its own, which ends
 /// with the connection.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(session: Session) -> anyhow::Result<()> {
+/// session.set("theme", "dark").await?;
+/// let has_theme = session.get().contains_key("theme");
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Session {
     id: SessionId,

@@ -21,6 +21,14 @@ use crate::transport::Handshake;
 ///
 /// Handlers that you add here run until the connection ends, even if the socket that added them
 /// has left its namespace.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(socket: Socket) -> anyhow::Result<()> {
+/// socket.conn().on_close(async |Reason(reason): Reason| println!("closed: {reason}"));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Conn(Socket);
 

@@ -125,6 +125,17 @@ impl Socket {
     /// Await it between the parts of a large transfer, to follow the pace of a slow client. `Ok`
     /// does not mean that the client has received the packets. Fails with [`ErrorKind::Gone`] if
     /// the connection closes, or if the socket has ended by then.
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// # async fn example(socket: Socket) -> anyhow::Result<()> {
+    /// for part in 0..1000 {
+    ///     socket.emit("part", part);
+    ///     socket.drained().await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn drained(&self) -> Result<(), Error> {
         self.adapter().earlier_packets_queued(self.id()).await;
         let recipient = self.recipient();
@@ -305,6 +316,14 @@ impl Socket {
     /// Changes the [data](Self::data) of the socket. Returns the result of `change`.
     ///
     /// `change` must not use this socket, because the socket is locked meanwhile.
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// # async fn example(socket: Socket) -> anyhow::Result<()> {
+    /// socket.update_data(|data| data.insert("level".to_owned(), 3.into()));
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn update_data<R>(&self, change: impl FnOnce(&mut Map<String, Value>) -> R) -> R {
         let result = self.change_own(|own| change(own.data_mut()));
         if self.adapter().recovery().is_some() {

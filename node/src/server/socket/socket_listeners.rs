@@ -199,6 +199,14 @@ impl Socket {
     /// and the handlers.
     ///
     /// The listener may answer the event.
+    ///
+    /// ```
+    /// # use flotilla::prelude::*;
+    /// # async fn example(socket: Socket) -> anyhow::Result<()> {
+    /// socket.on_any(async |EventName(name): EventName| println!("received {name}"));
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn on_any<Args>(&self, handler: impl Handler<Args>) -> ListenerId {
         let handler = boxed(handler);
         self.add_handler(|own| own.incoming.append(handler))

@@ -40,6 +40,14 @@ pub(super) const OBJECT_START: &str = r#"{"_flotilla_binary":""#;
 ///
 /// In JSON outside of a payload, such as a [`Value`], it is the object
 /// `{"_flotilla_binary":"<base64>"}`. When the value is sent, the object becomes an attachment.
+///
+/// ```
+/// # use flotilla::prelude::*;
+/// # async fn example(socket: Socket) -> anyhow::Result<()> {
+/// socket.emit("file", ("logo.png", Binary(vec![137, 80, 78, 71].into())));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Binary(pub Bytes);
 
