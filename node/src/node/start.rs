@@ -34,6 +34,7 @@ impl Node {
         let (starting, listeners) = Starting::begin(has_client_port, full).await?;
         let (node, registered) = starting.io.clone().register(|| {
             let registered = register(&starting.io);
+            starting.io.end_application_registration();
             (starting.into_node(registered.is_ok(), has_client_port), registered)
         });
         // The ports are bound, so a client that finds the address can connect already.

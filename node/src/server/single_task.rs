@@ -130,7 +130,8 @@ impl Io {
         let run = async move {
             let tasks = &io.0.single_tasks;
             let stopped = async {
-                tasks.stop.cancelled().await;
+                let stop = if task.period.is_some() { &tasks.stop } else { &tasks.abandon };
+                stop.cancelled().await;
                 // The lock is fair, so no new run can start before this gets it.
                 tasks.abandon.run_until_cancelled(task.running.lock()).await
             };
@@ -144,7 +145,9 @@ impl Io {
                 _never = running => {}
             }
         };
-        self.cluster().spawn(self.0.single_tasks.tracker.track_future(run));
+        let tasks = &self.0.single_tasks;
+        let tracker = if period.is_some() { &tasks.periodic } else { &tasks.long_lived };
+        self.cluster().spawn(tracker.track_future(run));
     }
 
     /// Gives the current runs of periodic tasks the time `grace` to finish. Must end before the
@@ -152,10 +155,14 @@ impl Io {
     pub(crate) async fn stop_single_tasks(&self, grace: Duration) {
         let tasks = &self.0.single_tasks;
         tasks.stop.cancel();
-        tasks.tracker.close();
-        if tokio::time::timeout(grace, tasks.tracker.wait()).await.is_err() {
-            tasks.abandon.cancel();
-            tasks.tracker.wait().await;
+        tasks.periodic.close();
+        tasks.long_lived.close();
+        // The long-lived tasks continue meanwhile, because no other node can start them yet.
+        let _ = tokio::time::timeout(grace, tasks.periodic.wait()).await;
+        tasks.abandon.cancel();
+        let dropped = async { tokio::join!(tasks.periodic.wait(), tasks.long_lived.wait()) };
+        if tokio::time::timeout(grace / 4, dropped).await.is_err() {
+            warn!("a task for one node blocks its thread, so the drain continues without it");
         }
     }
 }

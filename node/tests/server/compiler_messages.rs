@@ -14,10 +14,10 @@ const MISTAKES: [(&str, &str); 15] = [
     (r#"io.to(7).emit("a", ())"#, "does not name a room"),
     (r#"io.emit(ADD, "one")"#, "is not an event that can carry `&str`"),
     (r#"io.to("a").emit_with_ack(ADD, (1, 2)).answer::<String>()"#, "takes 0 generic arguments"),
-    (r#"io.of("/").on_typed(ADD, async |_: Data<String>| 1)"#, "Data<"),
+    (r#"io.of("/").on_typed(ADD, async |_: Data<String>| 1)"#, "payload `(i64, i64)` cannot take"),
     (r#"io.of("/").on_typed(ADD, async |_: flotilla::server::Ack| 1)"#, "return the ack instead"),
     (r#"io.of("/").on_typed(ADD, async || "one")"#, "with the ack `i64` cannot return"),
-    (r#"io.of("/").on(ADD, async || {})"#, "call `on_typed`"),
+    (r#"io.of("/").on(ADD, async || {})"#, "found `TypedEvent<"),
     (r#"io.run_periodically("a", Default::default(), async |_: Socket| {})"#, "task cannot take"),
     // The compiler offers to remove any extra argument. Before that, it quotes the signature.
     (

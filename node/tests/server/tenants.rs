@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use flotilla::config::App;
 use flotilla::extractors::Rejection;
 use flotilla::prelude::*;
 use flotilla::server::ParentNamespace;
@@ -74,9 +75,15 @@ async fn declared_child_has_its_parents_guard_and_handlers_in_any_order_of_calls
 
 #[tokio::test]
 async fn name_or_late_handler_does_not_admit_a_client_that_the_function_refuses() {
-    let node = start(|io| {
+    // The admin UI adds handlers to every namespace.
+    let with_admin_ui = |config: &mut Config| {
+        config.apps = vec![App::Admin];
+        config.admin_ui.password = "correct horse".into();
+    };
+    let node = start_with("n1", Vec::new(), with_admin_ui, |io| {
         io.of_when(async |_name, auth: Value| auth["key"] == "right");
         io.of("/named");
+        io.of("/handled").on_connect(async || {});
         io.of("/").on_connect(async || {});
     })
     .await;
@@ -85,6 +92,10 @@ async fn name_or_late_handler_does_not_admit_a_client_that_the_function_refuses(
         assert_eq!(refusal(&node, name).await, "Invalid namespace");
         connect(&node, name, "right").await.unwrap();
     }
+    let mut stranger = connect(&node, "/handled", "wrong").await.unwrap();
+    let _member = connect(&node, "/handled", "right").await.unwrap();
+    assert!(matches!(stranger.next_event().await, Err(TestError::Disconnected)));
+    assert_eq!(refusal(&node, "/handled").await, "Invalid namespace");
     for key in ["right", "wrong"] {
         connect(&node, "/", key).await.unwrap();
     }
@@ -150,4 +161,28 @@ async fn node_without_the_child_reaches_it_and_gets_its_server_events_after_a_re
         }
         assert_eq!(noted(&notes, 2).await, ["/tenant-1", "/tenant-without-clients"]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn named_parents_keep_their_children_when_their_order_changes() {
+    let register = |io: &Io, kinds: [&'static str; 2]| {
+        for kind in kinds {
+            let parent = io.of_when(move |name: String, _| std::future::ready(name.contains(kind)));
+            parent.named(kind);
+            if kind == "tenant" {
+                io.set_state(parent);
+            }
+        }
+    };
+    let old = start(|io| register(io, ["admin", "tenant"])).await;
+    let seeds = vec![old.node.addresses().cluster.to_string()];
+    let join = |config: &mut Config| config.cluster.bootstrap_expect = 3;
+    let new = start_with("n2", seeds, join, |io| register(io, ["tenant", "admin"])).await;
+    let mut admin = connect(&old, "/admin-1", "right").await.unwrap();
+    let mut member = connect(&old, "/tenant-1", "right").await.unwrap();
+    until("the socket", async || new.io().of("/tenant-1").all_sockets().pop()).await;
+    new.io().state::<ParentNamespace>().emit("for tenants", ()).await.unwrap();
+    new.io().of("/admin-1").emit("for admins", ()).await.unwrap();
+    assert_eq!(member.next_event().await.unwrap().name(), "for tenants");
+    assert_eq!(admin.next_event().await.unwrap().name(), "for admins");
 }

@@ -77,8 +77,8 @@ impl FromContext for Session {
 /// The decoded arguments of an event. A tuple takes several arguments, any other type takes the
 /// first.
 ///
-/// A missing argument is read as `null`. Surplus arguments are ignored. An array of fixed length,
-/// such as `[f64; 2]`, takes several arguments like a tuple, or one argument that is an array.
+/// A missing argument is read as `null`. Surplus arguments are ignored. A tuple, or an array of
+/// fixed length such as `[f64; 2]`, also accepts one argument that is an array.
 ///
 /// If the arguments do not fit `T`, the handler does not run. The node logs a warning once a minute
 /// for each event, and counts `flotilla_events_refused_total`. If no other handler answers, the ack

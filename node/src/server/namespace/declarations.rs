@@ -90,6 +90,14 @@ impl Io {
         result
     }
 
+    /// Called before the built-in services register. The handlers with which they observe or serve
+    /// the application's namespaces must not open these.
+    pub(crate) fn end_application_registration(&self) {
+        for namespace in self.namespaces() {
+            namespace.0.registry().change(|handlers| handlers.is_standing_final = true);
+        }
+    }
+
     pub(in crate::server) fn is_starting(&self) -> bool {
         !self.0.has_started.is_cancelled()
             && self.0.starting_thread.get().is_none_or(|id| *id == thread::current().id())
@@ -175,7 +183,10 @@ impl NamespaceHandle {
             Origin::Declared | Origin::Dynamic => Cow::Borrowed(&self.0),
         };
         // The hooks for new namespaces add their handlers to every namespace, so they do not count.
-        if io.is_starting() && inner.announced.get().is_some() {
+        if io.is_starting()
+            && inner.announced.get().is_some()
+            && !inner.handlers().is_standing_final
+        {
             let new = if self.name() == "/" { Standing::Separate } else { Standing::Configured };
             inner.registry().change(|handlers| handlers.standing = handlers.standing.max(new));
         }

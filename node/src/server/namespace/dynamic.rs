@@ -15,7 +15,7 @@ use bytestring::ByteString;
 use serde::Serialize;
 use tracing::{debug, warn};
 
-use super::{middleware, server_side};
+use super::{middleware, parent_keys, server_side};
 use crate::adapter::{ConnectAuth, DeliveryMode, Outbox};
 use crate::server::auth::Credentials;
 use crate::server::base::connect_error::ConnectError;
@@ -145,7 +145,10 @@ pub(super) async fn first_allowing(
     }
     // A declared namespace may be a child of that parent, so it must not open without it.
     if has_panicked && name != "/" {
-        return Err(SearchFailure::Refused(ConnectError::new("Invalid namespace")));
+        return Err(match io.namespace(name) {
+            Some(_) => SearchFailure::Retry,
+            None => SearchFailure::Refused(ConnectError::new("Invalid namespace")),
+        });
     }
     Ok(None)
 }
@@ -195,6 +198,21 @@ impl ParentNamespace {
         self
     }
 
+    /// Identifies a parent of [`Io::of_when`] in the cluster by `name`, and not by its position
+    /// among these parents. A new version of the application can then add, remove and reorder them.
+    ///
+    /// # Panics
+    ///
+    /// Panics if this parent already has a name, or if another parent has this one.
+    #[track_caller]
+    pub fn named(&self, name: &str) -> &Self {
+        let key = parent_keys::name_key(name);
+        let is_taken = |io: Io| io.parents().iter().any(|it| it.name_key.get() == Some(&key));
+        let is_new = !self.server().is_some_and(is_taken) && self.0.name_key.set(key).is_ok();
+        assert!(is_new, "cannot name a parent {name:?}; give each parent one name of its own");
+        self
+    }
+
     fn server(&self) -> Option<Io> {
         self.1.upgrade().map(Io)
     }
@@ -220,11 +238,7 @@ impl ParentNamespace {
 
     /// Adds an event handler to all children: see [`NamespaceHandle::on`].
     #[track_caller]
-    pub fn on<Args>(
-        &self,
-        event: &str, // For a `TypedEvent`, call `on_typed`.
-        handler: impl Handler<Args>,
-    ) -> &Self {
+    pub fn on<Args>(&self, event: &str, handler: impl Handler<Args>) -> &Self {
         check_namespace_event(self.server(), event);
         self.on_unchecked(event, handler)
     }

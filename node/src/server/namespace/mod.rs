@@ -67,11 +67,7 @@ impl NamespaceHandle {
     /// [`on_connect`](Self::on_connect) and [`on_disconnect`](Self::on_disconnect) for these. After
     /// startup, the node logs an error instead.
     #[track_caller]
-    pub fn on<Args>(
-        &self,
-        event: &str, // For a `TypedEvent`, call `on_typed`.
-        handler: impl Handler<Args>,
-    ) -> &Self {
+    pub fn on<Args>(&self, event: &str, handler: impl Handler<Args>) -> &Self {
         check_namespace_event(self.0.server(), event);
         self.on_unchecked(event, handler)
     }

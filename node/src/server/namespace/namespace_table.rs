@@ -14,6 +14,7 @@ use tracing::{error, warn};
 use super::declarations::with_slash;
 use super::dynamic::{InvalidPattern, ParentNamespace};
 use crate::adapter::{DeliveryMode, RecoveryConfig, WindowLimit};
+use crate::protocol::engineio::ServerCause;
 use crate::server::base::parent_rule::{NoWorker, Rule, Undecided};
 use crate::server::base::rejection::Rejection;
 use crate::server::objects::namespace_object::{
@@ -91,8 +92,7 @@ impl Io {
     /// added a handler or middleware to it at startup. So let the function decide by the name, and
     /// check the client in a [`guard`](ParentNamespace::guard).
     ///
-    /// The nodes identify such a parent by its position. In a new version of your application, add
-    /// further calls of `of_when` after the existing ones.
+    /// If your application has several such parents, give each a [name](ParentNamespace::named).
     pub fn of_when<F, Fut>(&self, allows: F) -> ParentNamespace
     where
         F: Fn(String, Value) -> Fut + Send + Sync + 'static,
@@ -229,8 +229,10 @@ impl Io {
         asked: AskedDelivery,
         parent: Option<&ParentInner>,
     ) -> (DeliveryMode, Option<(RecoveryConfig, WindowLimit)>) {
-        let mode =
-            self.configured_delivery(name).or_else(|| parent.map(ParentInner::mode)).or(asked.mode);
+        // A pattern that follows a function adopts a declared namespace only later.
+        let by_pattern = || self.parent_by_pattern(name).filter(|_| name != "/");
+        let of_parent = parent.map(ParentInner::mode).or_else(|| by_pattern().map(|it| it.mode()));
+        let mode = self.configured_delivery(name).or(of_parent).or(asked.mode);
         let mode = mode.unwrap_or_default();
         (mode, self.recovery_of(name, mode, asked.recovery))
     }
@@ -343,7 +345,14 @@ impl Io {
         let (inner, guard) = self.make(name, asked, Origin::Dynamic, Some(parent.clone()), take);
         inner.announced.wait();
         if parent.checks_each_client() || parent.matches(name) {
+            let is_orphan = inner.parent().is_none();
+            let unchecked =
+                if is_orphan { NamespaceHandle(inner.clone()).sockets() } else { Vec::new() };
             self.adopt(parent, &inner);
+            // These clients entered without the parent's checks. They get them when they reconnect.
+            for socket in unchecked.iter().filter(|_| inner.parent().is_some()) {
+                socket.recipient().outbox.close_because(ServerCause::MiddlewareRetry);
+            }
         }
         (inner, guard)
     }

@@ -178,6 +178,8 @@ pub(crate) struct ParentInner {
     pub(in crate::server) rule: Rule,
     /// Only a parent of `of_when` has it: see `namespace/parent_keys.rs`.
     pub(in crate::server) path_hash: Option<u64>,
+    /// The key that `ParentNamespace::named` has given to it.
+    pub(in crate::server) name_key: OnceLock<u64>,
     registry: HandlerRegistry,
     mode: Mutex<DeliveryMode>,
     /// Nothing is lost with an empty child, because the application keeps no state in it.
@@ -191,6 +193,7 @@ impl ParentInner {
         Self {
             rule,
             path_hash,
+            name_key: OnceLock::new(),
             registry: HandlerRegistry::default(),
             mode: Mutex::default(),
             has_stateless_children: AtomicBool::new(false),
@@ -305,6 +308,8 @@ pub(crate) struct Handlers {
     pub(in crate::server) sink: Option<EventSink>,
     pub(in crate::server) recovery_checker: Option<Arc<dyn RecoveryChecker>>,
     pub(in crate::server) standing: Standing,
+    /// The application has declared the namespace, so built-in services do not change its standing.
+    pub(in crate::server) is_standing_final: bool,
 }
 
 impl Handlers {

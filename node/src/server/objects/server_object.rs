@@ -83,10 +83,11 @@ pub(in crate::server) struct IoInner {
 /// The tasks of `single_task.rs`.
 #[derive(Default)]
 pub(in crate::server) struct SingleTasks {
-    pub(in crate::server) tracker: TaskTracker,
-    /// Stops the tasks, but lets the current run of a periodic task finish.
+    pub(in crate::server) periodic: TaskTracker,
+    pub(in crate::server) long_lived: TaskTracker,
+    /// Stops the periodic tasks, but lets their current runs finish.
     pub(in crate::server) stop: CancellationToken,
-    /// Drops these runs too.
+    /// Drops all tasks.
     pub(in crate::server) abandon: CancellationToken,
 }
 
