@@ -43,7 +43,9 @@ test("an application for one process loses no saved data", { skip: obstacle() },
 
   async function assertServesAlone() {
     assert.equal(await installedOn(), home);
-    await eventually(STATUS.trim(), RegExp(`WORKER.*\n\\S+ +${home} +alive .*\n\n[^]*All is well`));
+    // A killed worker leaves a warning for some minutes.
+    const verdict = "(All is well|No problems)";
+    await eventually(STATUS.trim(), RegExp(`WORKER.*\n\\S+ +${home} +alive .*\n\n[^]*${verdict}`));
     const pages = onAll("curl -fs --resolve chat.example.com:443:$N https://chat.example.com; echo");
     assert.match(await paste(pages), /^(\d+ goals\n){3}$/);
   }

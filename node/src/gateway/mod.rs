@@ -140,8 +140,10 @@ pub(crate) struct Gateway {
     /// Whether a client has found no worker in time, since a handshake last found one.
     has_waited_in_vain: AtomicBool,
     waited_in_vain_at: Mutex<Option<Instant>>,
-    /// When this node has lost its last workers, the newest first.
-    worker_losses: Mutex<Vec<(Instant, String)>>,
+    /// The time, name and agent of the workers that this node has lost, the newest first.
+    worker_losses: Mutex<Vec<(Instant, String, u64)>>,
+    /// See [`GatewayReport::replaced_agents`].
+    replaced_agents: Mutex<Vec<u64>>,
     /// See [`GatewayReport::last_loss`].
     last_loss: Mutex<Option<(Instant, String)>>,
     /// Cancelled when the workers must leave this node, because it stops.
@@ -239,6 +241,7 @@ impl Gateway {
             has_waited_in_vain: AtomicBool::new(false),
             waited_in_vain_at: Mutex::default(),
             worker_losses: Mutex::default(),
+            replaced_agents: Mutex::default(),
             last_loss: Mutex::default(),
             stopping: CancellationToken::new(),
             workers_deadline: Mutex::new(Instant::now()),

@@ -22,7 +22,11 @@ const RETRY_TIME: Duration = Duration::from_secs(15);
 /// A lost worker causes a warning for this long. The alert `FlotillaWorkersCrash` has the same window.
 const LOSS_WINDOW: Duration = Duration::from_secs(600);
 const MAX_KEPT_LOSSES: usize = 1000;
+const MAX_REPORTED_LOSSES: usize = 100;
 const MAX_NAMED_LOSSES: usize = 3;
+
+/// Workers that reconnect after losing their link cause a warning only from this many losses on.
+const REPEATED_LOSSES: u64 = 3;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -40,8 +44,13 @@ pub(crate) struct GatewayReport {
     pub(crate) login_waits: Vec<(u64, Duration)>,
     /// The workers that this node has lost within `LOSS_WINDOW`.
     pub(crate) recent_losses: u64,
-    /// The age and the name of the latest ones. Nodes of release 0.2.0 send none.
-    pub(crate) lost_workers: Vec<(Duration, String)>,
+    /// The age, name and agent of the latest ones. Nodes of release 0.2.0 send none.
+    pub(crate) lost_workers: Vec<(Duration, String, u64)>,
+    /// The previous agents of the latest workers that have reconnected to this node. These workers
+    /// have only lost their link, possibly at another node, and have not crashed.
+    pub(crate) replaced_agents: Vec<u64>,
+    /// The age and the name of the last event that was dropped because it kept crashing workers.
+    pub(crate) poison_event: Option<(Duration, String)>,
     /// When this node has lost a worker, and its name, unless another worker has linked since.
     pub(crate) last_loss: Option<(Duration, String)>,
     /// The setting `gateway.one_process`.
@@ -72,29 +81,47 @@ impl GatewayReport {
         nodes.iter().map(|(_, report)| report.recent_losses).sum()
     }
 
-    /// Names the workers that were lost recently, even if others have replaced them.
-    pub(crate) fn loss_warning(nodes: &[(String, Self)]) -> Option<String> {
-        let mut lost = Vec::from_iter(nodes.iter().flat_map(|(_, report)| &report.lost_workers));
+    /// Names the workers that were lost recently, even if others have replaced them, but not those
+    /// that have reconnected. `quote` makes an event name, which a client has chosen, safe to show.
+    pub(crate) fn loss_warning(
+        nodes: &[(String, Self)],
+        quote: fn(&str) -> String,
+    ) -> Option<String> {
+        let reports = || nodes.iter().map(|(_, report)| report);
+        let mut lost = Vec::from_iter(reports().flat_map(|report| &report.lost_workers));
+        let listed = lost.len();
+        lost.retain(|(_, _, agent)| !reports().any(|it| it.replaced_agents.contains(agent)));
         lost.sort();
-        let count = Self::count_losses(nodes);
-        let event = match (count, &lost[..]) {
+        let survivors = (listed - lost.len()) as u64;
+        let count = Self::count_losses(nodes).saturating_sub(survivors);
+        let minutes = LOSS_WINDOW.as_secs() / 60;
+        let summary = match (count, &lost[..]) {
+            (0, _) if survivors >= REPEATED_LOSSES => {
+                return Some(format!(
+                    "workers have lost their link and reconnected {survivors} times in {minutes} \
+                     minutes; the nodes log the reason with \"worker is lost\""
+                ));
+            }
             (0, _) => return None,
-            (1, [(age, name)]) => {
+            (1, [(age, name, _)]) => {
                 format!("the worker {name:?} crashed or lost its link {}", time_ago(*age))
             }
             (1, _) => "a worker has crashed or lost its link".to_owned(),
             _ => {
                 let latest = lost.iter().take(MAX_NAMED_LOSSES);
-                let latest = latest.map(|(age, name)| format!(", {name:?} {}", time_ago(*age)));
+                let latest = latest.map(|(age, name, _)| format!(", {name:?} {}", time_ago(*age)));
                 format!(
-                    "workers have crashed or lost their link {count} times in {} minutes{}",
-                    LOSS_WINDOW.as_secs() / 60,
+                    "workers have crashed or lost their link {count} times in {minutes} minutes{}",
                     latest.collect::<String>().replacen(", ", ": ", 1)
                 )
             }
         };
+        let poison = reports().filter_map(|report| report.poison_event.as_ref()).min();
+        let cause = poison.map_or_else(String::new, |(_, event)| {
+            format!("; the event {} kept crashing workers, and was dropped", quote(event))
+        });
         Some(format!(
-            "{event}; look for the error in the worker's log, and check that it runs again"
+            "{summary}{cause}; look for the error in the worker's log, and check that it runs again"
         ))
     }
 
@@ -141,24 +168,24 @@ impl Gateway {
         workers.sort_by(|one, other| one.name.cmp(&other.name));
         let is_recent = self.waited_in_vain_at.locked().is_some_and(|at| at.elapsed() < RETRY_TIME);
         let last_loss = self.last_loss.locked().clone().map(|(at, name)| (at.elapsed(), name));
-        // Under `flotilla try`, a reloader such as nodemon kills the worker at each save. So a loss
-        // counts there only until the next worker arrives.
-        let mut lost_workers = match self.node.trial {
-            Some(_) => Vec::from_iter(last_loss.clone()),
-            None => self
-                .worker_losses
-                .locked()
-                .iter()
-                .map(|(at, name)| (at.elapsed(), name.clone()))
-                .collect(),
-        };
-        lost_workers.retain(|(age, _)| *age < LOSS_WINDOW);
+        let mut lost_workers = Vec::from_iter(
+            (self.worker_losses.locked().iter())
+                .map(|(at, name, agent)| (at.elapsed(), name.clone(), *agent)),
+        );
+        lost_workers.retain(|(age, ..)| *age < LOSS_WINDOW);
+        // In development, a reloader such as nodemon kills the worker at each save. So only the
+        // last loss counts there, and only until the next worker arrives.
+        if self.node.is_for_development {
+            lost_workers.truncate(usize::from(last_loss.is_some()));
+        }
         let recent_losses = lost_workers.len() as u64;
-        lost_workers.truncate(MAX_NAMED_LOSSES);
+        lost_workers.truncate(MAX_REPORTED_LOSSES);
+        let replaced_agents = self.replaced_agents.locked().clone();
         let expected = self.io.cluster().events.expected_wait(Instant::now());
         let mut waits = self.long_waits();
         waits.retain(|it| it.queued >= LONG_WAIT || it.answered > expected);
         let router = self.router();
+        let poison_event = router.poison_event.clone().map(|(at, name)| (at.elapsed(), name));
         let cluster_workers = router.workers.unreleased().count() as u64;
         // If `done` is late too, `waits` tells whether the worker or the network is the cause.
         let timely = router.workers.iter().filter(|worker| !worker.waits.is_done_late());
@@ -175,6 +202,8 @@ impl Gateway {
             has_turned_away: is_recent && cluster_workers == 0,
             recent_losses,
             lost_workers,
+            replaced_agents,
+            poison_event: poison_event.filter(|(age, _)| *age < LOSS_WINDOW),
             last_loss,
             has_one_process: self.config.one_process,
         }
@@ -230,13 +259,20 @@ impl Gateway {
         Table::WORKER_ACKS.usage(most.unwrap_or(0) as u64, MAX_AWAITED_ACKS as u64)
     }
 
-    pub(super) fn count_lost_worker(&self, name: &str) {
+    pub(super) fn count_lost_worker(&self, name: &str, agent: u64) {
         WORKERS_LOST.add(1);
-        let loss = (Instant::now(), name.chars().take(64).collect::<String>());
-        *self.last_loss.locked() = Some(loss.clone());
+        let name: String = name.chars().take(64).collect();
+        *self.last_loss.locked() = Some((Instant::now(), name.clone()));
         let mut losses = self.worker_losses.locked();
-        losses.insert(0, loss);
+        losses.insert(0, (Instant::now(), name, agent));
         losses.truncate(MAX_KEPT_LOSSES);
+    }
+
+    /// Records that the worker of `agent` has reconnected to this node.
+    pub(super) fn note_surviving_worker(&self, agent: u64) {
+        let mut agents = self.replaced_agents.locked();
+        agents.insert(0, agent);
+        agents.truncate(MAX_KEPT_LOSSES);
     }
 
     /// Records that a client has found no worker in time.
@@ -265,13 +301,13 @@ mod tests {
     fn each_lost_worker_causes_a_warning_that_names_the_latest_ones() {
         let node = |recent_losses, lost: &[(u64, &str)]| {
             let lost =
-                lost.iter().map(|(age, name)| (Duration::from_secs(*age), (*name).to_owned()));
+                lost.iter().map(|(age, name)| (Duration::from_secs(*age), (*name).to_owned(), 1));
             let report =
                 GatewayReport { recent_losses, lost_workers: lost.collect(), ..Default::default() };
             (String::new(), report)
         };
         let warning = |nodes: &[(String, GatewayReport)]| {
-            Some(GatewayReport::loss_warning(nodes)?.split(';').next()?.to_owned())
+            Some(GatewayReport::loss_warning(nodes, str::to_owned)?.split(';').next()?.to_owned())
         };
         assert_eq!(warning(&[node(0, &[])]), None);
         assert_eq!(
@@ -282,6 +318,28 @@ mod tests {
             warning(&[node(1, &[(200, "a")]), node(1, &[(7, "b")]), node(2, &[])]).unwrap(),
             r#"workers have crashed or lost their link 4 times in 10 minutes: "b" 7 s ago, "a" 3 minutes ago"#
         );
+    }
+
+    #[test]
+    fn workers_that_have_reconnected_are_not_named_and_a_poison_event_is() {
+        let lost_workers =
+            Vec::from_iter((1..=3).map(|agent| (Duration::ZERO, format!("w{agent}"), agent)));
+        let warning = |losses: usize, replaced_agents: Vec<u64>| {
+            let first = GatewayReport {
+                recent_losses: losses as u64,
+                lost_workers: lost_workers[..losses].to_vec(),
+                ..Default::default()
+            };
+            let poison_event = Some((Duration::ZERO, "save".to_owned()));
+            let second = GatewayReport { replaced_agents, poison_event, ..Default::default() };
+            let nodes = [(String::new(), first), (String::new(), second)];
+            GatewayReport::loss_warning(&nodes, str::to_owned).unwrap_or_default()
+        };
+        assert_eq!(warning(1, vec![1]), "");
+        assert!(warning(3, vec![1, 2, 3]).contains("lost their link and reconnected 3 times"));
+        let crash = warning(2, vec![1]);
+        assert!(crash.starts_with("the worker \"w2\" crashed"), "{crash}");
+        assert!(crash.contains("the event save kept crashing workers"), "{crash}");
     }
 
     #[test]

@@ -1,20 +1,12 @@
 //! The command `status`, which shows the members and workers of the cluster, and what is wrong.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, Write as _};
 
 use super::admin_commands::{AdminClient, Configure};
 use super::terminal::{Failure, escape};
 use crate::config::AskedNode;
 use crate::node::admin::{ClusterReport, MemberReport, StatusReport};
 use crate::operations::diagnostics::WorkerStatus;
-use crate::util::system;
-
-/// Who reads the output, judged by whether it goes to a terminal.
-#[derive(Clone, Copy, PartialEq)]
-enum Reader {
-    Person,
-    Script,
-}
 
 /// With `check`, a problem of the cluster is a failure of the command.
 pub(super) fn status(
@@ -25,10 +17,7 @@ pub(super) fn status(
 ) -> Result<(), Failure> {
     let response = AdminClient::new(node, configure)?.get("/status")?;
     let status: StatusReport = serde_json::from_str(&response)?;
-    let is_for_person = io::stdout().is_terminal() && !system::is_remote_command();
-    let reader = if is_for_person { Reader::Person } else { Reader::Script };
-    let lines =
-        if json { response.lines().map(escape).collect() } else { describe(&status, reader) };
+    let lines = if json { response.lines().map(escape).collect() } else { describe(&status) };
     lines.iter().try_for_each(|line| writeln!(io::stdout(), "{line}"))?;
     match status.cluster.problems.first() {
         Some(first) if check => Err(format!("the cluster has a problem: {first}").into()),
@@ -37,7 +26,7 @@ pub(super) fn status(
 }
 
 /// Lays out a report for people, and escapes its text.
-fn describe(status: &StatusReport, reader: Reader) -> Vec<String> {
+fn describe(status: &StatusReport) -> Vec<String> {
     let StatusReport { cluster, warnings, workers, workers_unknown, .. } = status;
     let ClusterReport { node, clients, feature_level, members, problems, .. } = cluster;
     let headings = ["NAME", "ROLE", "STATE", "VERSION", "SOCKETS", "LAG", "ADDRESS"];
@@ -58,7 +47,7 @@ fn describe(status: &StatusReport, reader: Reader) -> Vec<String> {
     lines.push(format!("{node} has {clients} clients. Feature level: {feature_level}"));
     let mut lines: Vec<_> = lines.iter().map(|line| escape(line)).collect();
     if problems.is_empty() {
-        lines.extend(verdict(status, reader));
+        lines.extend(verdict(status));
     }
     let list = |(heading, items): (&str, &Vec<String>)| {
         let items = items.iter().map(|item| format!("- {}", escape(item)));
@@ -72,21 +61,13 @@ fn describe(status: &StatusReport, reader: Reader) -> Vec<String> {
 }
 
 /// The verdict about a cluster without problems.
-fn verdict(status: &StatusReport, reader: Reader) -> Vec<String> {
-    let phrase = if status.degraded { "No problems" } else { "All is well" }.to_owned();
+fn verdict(status: &StatusReport) -> Vec<String> {
     let count = match status.warnings.len() {
-        0 => return vec![phrase],
+        0 => return vec!["All is well".to_owned()],
         1 => "1 warning above needs attention".to_owned(),
         count => format!("{count} warnings above need attention"),
     };
-    if reader == Reader::Script {
-        // Deployments wait for this exact line, also when they bring the fix for a warning.
-        return vec![count, phrase];
-    }
-    let shown = if status.degraded { format!("No problems, but {count}") } else { count };
-    // A script can have a terminal too, as with `expect`. It receives the phrase.
-    // On the screen, `shown` overwrites it, because it is longer.
-    vec![format!("{phrase}\r{shown}")]
+    vec!["No problems".to_owned(), count]
 }
 
 /// Sorts `n2` before `n10`.
@@ -152,7 +133,7 @@ mod tests {
             ..ClusterReport::default()
         };
         let mut status = StatusReport { cluster, ..StatusReport::default() };
-        let text = |status: &StatusReport| describe(status, Reader::Script).join("\n");
+        let text = |status: &StatusReport| describe(status).join("\n");
         let table = "\
 NAME       ROLE   STATE  VERSION  SOCKETS  LAG  ADDRESS
 long-name  voter  down   0.1.1    12       ?    10.0.0.1:5001
@@ -164,13 +145,7 @@ n1 has 7 clients. Feature level: 2
         status.warnings = vec!["no worker".to_owned()];
         let count = "1 warning above needs attention";
         let list = "Warnings:\n- no worker\n\n";
-        let on_terminal = |status: &StatusReport| describe(status, Reader::Person).join("\n");
-        assert_eq!(text(&status), format!("{list}{table}{count}\nAll is well"));
-        assert_eq!(on_terminal(&status), format!("{list}{table}All is well\r{count}"));
-        status.degraded = true;
-        assert_eq!(text(&status), format!("{list}{table}{count}\nNo problems"));
-        let shown = format!("No problems, but {count}");
-        assert_eq!(on_terminal(&status), format!("{list}{table}No problems\r{shown}"));
+        assert_eq!(text(&status), format!("{list}{table}No problems\n{count}"));
         status.warnings.clear();
         status.cluster.problems = vec!["long-name is down".to_owned()];
         let problem = format!("Problems:\n- long-name is down\n\n{}", table.trim_end());
@@ -187,7 +162,7 @@ n1 has 7 clients. Feature level: 2
             warnings: vec!["event \rfails".to_owned()],
             ..StatusReport::default()
         };
-        let text = describe(&status, Reader::Script).join("\n");
+        let text = describe(&status).join("\n");
         assert!(text.contains("n\\u000d1 has") && text.contains("event \\u000dfails"), "{text}");
     }
 
@@ -201,9 +176,9 @@ n1 has 7 clients. Feature level: 2
             degraded: true,
             ..StatusReport::default()
         };
-        let lines = describe(&status, Reader::Script);
+        let lines = describe(&status);
         let first_words: Vec<_> = lines.iter().filter_map(|line| line.split(' ').next()).collect();
         assert_eq!(first_words[..7], ["Warnings:", "-", "", "NAME", "n1", "n3", "n10"]);
-        assert_eq!(lines.last().unwrap(), "No problems");
+        assert_eq!(lines.last().unwrap(), "1 warning above needs attention");
     }
 }

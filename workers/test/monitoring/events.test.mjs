@@ -20,21 +20,6 @@ async function run(node, ...args) {
   return command.output;
 }
 
-/** As `ssh -t` runs its command. With `-m`, the shell has job control, like an interactive one. */
-const throughSsh = (flag) => ["bash", flag, "-c", 'SSH_TTY=$(tty) "$@"; exit', "bash"];
-
-/** @type {(node: { addresses: { admin: string } }, shell?: string[]) => Promise<string>} */
-async function statusOnTerminal({ addresses }, shell = []) {
-  const script = "import pty, sys; pty.spawn(sys.argv[1:])";
-  const command = new Process("python3", ["-c", script, ...shell, FLOTILLA, "status", "--admin", addresses.admin]);
-  assert.equal(await command.ended, 0, command.output);
-  return command.output;
-}
-
-/** What a terminal shows: after a carriage return, text overwrites the start of its line. */
-const onScreen = (output) =>
-  output.replace(/[^\n]+/g, (line) => line.split("\r").reduce((shown, text) => text + shown.slice(text.length)));
-
 async function untilMetric(node, name, value) {
   const read = () => node.metric(name);
   await until(`${name} = ${value}`, async () => (await read()) === value, read);
@@ -60,19 +45,8 @@ test("the client's node counts the events of a worker at another node", async (t
       await untilMetric(node, "flotilla_event_acks_awaited", 5);
       const status = await run(home, "status", "--check");
       assert.match(status, /handlers fail for "save" .*flotilla watch/);
-      assert.match(status, /^\d warnings? above needs? attention\nAll is well$/m);
-      assert.doesNotMatch(status, /private/);
-      const onTerminal = await statusOnTerminal(home);
-      assert.match(onScreen(onTerminal), /^\d warnings? above needs? attention$/m);
-      assert.doesNotMatch(onScreen(onTerminal), /All is well/);
-      assert.match(onTerminal, /^All is well\r/m, "a script such as expect reads the bytes");
-      assert.match(await statusOnTerminal(home, throughSsh("+m")), /attention\r\nAll is well\r$/m);
-      for (const wrapper of process.platform === "linux" ? ["timeout 600", "setsid -w", "setsid -w timeout 600"] : []) {
-        assert.match(await statusOnTerminal(home, [...throughSsh("+m"), ...wrapper.split(" ")]), /^All is well\r\n/m);
-      }
-      const inShell = await statusOnTerminal(home, throughSsh("-m"));
-      assert.doesNotMatch(onScreen(inShell), /All is well/);
-      assert.match(inShell, /^All is well\r/m);
+      assert.match(status, /^No problems\n\d warnings? above needs? attention$/m);
+      assert.doesNotMatch(status, /private|All is well/);
       const watch = await followAdvice(t, home, /handlers fail for "save"/);
 
       // This handler fails after its client has left.

@@ -180,7 +180,8 @@ test("Prometheus watches the cluster of flotilla dev", async (t) => {
       worker = startWorker();
     }
     await shows(firing("WorkersCrash"), `${panel("Lost workers")} >= 3`);
-    assert.match((await status()).warnings.join(), /workers have crashed/);
+    // In development, the status forgets a crash when the next worker connects.
+    await until("the end of the warning", async () => !/crashed/.test((await status()).warnings.join()));
   });
 
   await t.test("a killed node, which Prometheus finds again after its restart", async () => {

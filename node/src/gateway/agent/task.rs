@@ -84,6 +84,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     cleared_presence::wait(&gateway).await;
     let replaced = hello.replaces.as_ref().and_then(|link| link.parse().ok());
     if let Some(agent) = replaced {
+        gateway.note_surviving_worker(agent);
         gateway.replace_link(agent).await;
     }
     let mut state = None;
@@ -178,7 +179,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
                 warn!(worker = agent.link.hello.name, reason = %end, "worker is lost");
             }
             if cause != EndCause::Other && !agent.link.phase.is_stopping() {
-                gateway.count_lost_worker(&agent.link.hello.name);
+                gateway.count_lost_worker(&agent.link.hello.name, agent.link.id);
             }
             // This worker dials another node after the close, and does not resend unnumbered calls.
             if has_left && gateway.stopping.is_cancelled() {

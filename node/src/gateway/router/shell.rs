@@ -5,6 +5,7 @@ use std::ops::Deref;
 use std::sync::{Arc, Weak};
 
 use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::Instant;
 
 use super::core::{
     Action, Facts, KeptRequest, Router, SocketDetails, SocketStart, SocketStep, WorkerId,
@@ -20,6 +21,7 @@ use crate::gateway::protocol::{
 use crate::gateway::{FastMap, Gateway};
 use crate::protocol::engineio::ServerCause;
 use crate::server::{Conn, Socket};
+use crate::util::limits::shorten;
 
 /// Wakes the tasks that wait for the router.
 #[derive(Default)]
@@ -57,6 +59,8 @@ pub(crate) struct RouterShell {
     ack_diversions: FastMap<WorkerId, AckDiversion>,
     /// The task in `outbox_reports.rs` takes these.
     pub(super) new_drain_signals: Vec<DrainSignal>,
+    /// The time and the name of the last event that was dropped because it kept crashing workers.
+    pub(crate) poison_event: Option<(Instant, String)>,
 }
 
 impl Deref for RouterShell {
@@ -85,6 +89,7 @@ impl RouterShell {
             wakers: FastMap::default(),
             ack_diversions: FastMap::default(),
             new_drain_signals: Vec::new(),
+            poison_event: None,
         }
     }
 
@@ -126,12 +131,17 @@ impl RouterShell {
                         events.handle_late_failure(self.ended_addresses.get(number), &event.name)
                     }
                     DropCause::ConnectionFailed => {
-                        events.handle_connect_failure(None, tokio::time::Instant::now())
+                        events.handle_connect_failure(None, Instant::now())
                     }
                     DropCause::LoginFailed => {}
                     _ => return None,
                 }
                 self.cluster.observer.tell(|it| it.handle_late_failure(&event.name, &event.detail));
+            }
+            Action::Socket(number, SocketStep::RefuseEvent(event, cause)) => {
+                let name = shorten(&event.event_name().unwrap_or_default()).to_owned();
+                self.poison_event = Some((Instant::now(), name));
+                self.sockets.get_mut(&number)?.perform(SocketStep::RefuseEvent(event, cause));
             }
             Action::Socket(number, step) => self.sockets.get_mut(&number)?.perform(step),
             Action::EmitFromCheck(worker, socket, emit) => {

@@ -76,7 +76,7 @@ fn list_events(counts: &[(&str, u64)]) -> String {
 }
 
 /// Also escapes the phrases for which scripts search the status.
-fn quote(name: &str) -> String {
+pub(super) fn quote(name: &str) -> String {
     let mut quoted = String::new();
     for next in hide_in_text(name).chars() {
         if quoted.len() >= MAX_NAME_BYTES {

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::event_warnings::{MAX_FINDINGS, event_warnings};
+use super::event_warnings::{MAX_FINDINGS, event_warnings, quote};
 use super::silent_nodes::SilentNodes;
 use crate::adapter::{CallFailure, Cluster, NodeCall};
 use crate::gateway::{Gateway, GatewayReport, WorkerReport};
@@ -250,7 +250,7 @@ impl ServiceStatus {
         let last_loss = last_loss.filter(|_| lacks_workers);
         // Otherwise the warning below already names the only lost worker.
         if last_loss.is_none() || GatewayReport::count_losses(&gateways) > 1 {
-            status.table_warnings.extend(GatewayReport::loss_warning(&gateways));
+            status.table_warnings.extend(GatewayReport::loss_warning(&gateways, quote));
         }
         let check_network = "check the network between it and the nodes that have workers";
         for (node, gateway) in gateways {

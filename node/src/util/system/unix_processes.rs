@@ -1,7 +1,6 @@
 //! Lists and stops other processes on Linux and macOS.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::ExitStatus;
@@ -20,20 +19,6 @@ pub(crate) const PYTHON_IN_VENV: &str = "bin/python";
 /// Keeps the terminal's Ctrl-C from the process.
 pub(crate) fn leave_process_group(command: &mut Command) {
     command.process_group(0);
-}
-
-/// Whether this process is the command of `ssh -t` or of `docker exec -t`. Its output then goes to
-/// a terminal, also if the caller pipes it. An interactive shell would hand the terminal to its job.
-pub(crate) fn is_remote_command() -> bool {
-    let device = |path: &Path| fs::metadata(path).ok().map(|it| it.rdev());
-    let of_ssh = std::env::var_os("SSH_TTY").and_then(|path| device(path.as_ref()));
-    let is_of_ssh = of_ssh.is_some() && of_ssh == device("/dev/stdout".as_ref());
-    let Some(Stat { session, foreground, .. }) = read_stat(std::process::id()) else {
-        return is_of_ssh && getsid(None).is_ok_and(|session| session == getpgrp());
-    };
-    // A parent outside the container has the pid 0.
-    let is_of_container = || read_stat(session).is_some_and(|leader| leader.parent == 0);
-    foreground.is_none_or(|group| group == session) && (is_of_ssh || is_of_container())
 }
 
 /// The exit code that a shell would report.
@@ -75,7 +60,7 @@ pub(crate) fn list_processes(mark: &str) -> Vec<ProcessEntry> {
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let own_session = read_stat(std::process::id()).map(|it| it.session);
     let read = |pid| {
-        let Stat { title, parent, session, .. } = read_stat(pid)?;
+        let Stat { title, parent, session } = read_stat(pid)?;
         let variables = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         Some(ProcessEntry {
             pid,
@@ -93,8 +78,6 @@ struct Stat {
     title: String,
     parent: u32,
     session: u32,
-    /// The process group that has the terminal. The session of `su -c` has none.
-    foreground: Option<u32>,
 }
 
 /// `None` if the process has ended, also for a zombie.
@@ -104,11 +87,10 @@ fn read_stat(pid: u32) -> Option<Stat> {
     // The title is in brackets, and may contain any character.
     let (title, fields) = text.split_once('(')?.1.rsplit_once(") ")?;
     let fields = Vec::from_iter(fields.split(' '));
-    let [state, parent, _, session, _, foreground, ..] = fields[..] else { return None };
+    let [state, parent, _, session, ..] = fields[..] else { return None };
     let parent = parent.parse().ok()?;
     let session = session.parse().ok()?;
-    let foreground = foreground.parse().ok();
-    (state != "Z").then(|| Stat { title: title.to_owned(), parent, session, foreground })
+    (state != "Z").then(|| Stat { title: title.to_owned(), parent, session })
 }
 
 /// With `-E`, the `ps` of macOS appends the environment to the command.

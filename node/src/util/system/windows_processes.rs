@@ -16,10 +16,6 @@ pub(crate) fn leave_process_group(command: &mut Command) {
     command.creation_flags(CREATE_NEW_PROCESS_GROUP);
 }
 
-pub(crate) fn is_remote_command() -> bool {
-    false
-}
-
 pub(crate) fn shell_exit_code(status: ExitStatus) -> i32 {
     status.code().unwrap_or(1)
 }
