@@ -39,6 +39,14 @@ impl Tenure {
         }
     }
 
+    /// If the active worker has linked again, the end of its previous link has ended nothing. So a
+    /// process that has started since then must not count as current.
+    pub(super) fn note_return(&mut self, data: Option<LoadedData>) {
+        if self.number > 0 && !self.has_ended && data.is_some_and(|it| it.process == self.process) {
+            self.number += 1;
+        }
+    }
+
     /// Lets a process serve next, because the earlier tenures belonged to another program.
     pub(super) fn hand_to(&mut self, data: Option<LoadedData>) {
         self.end();

@@ -132,6 +132,9 @@ impl WorkerTable {
                 if has_handlers && now.level >= FeatureLevel::TWELFTH {
                     self.serve_program(program.clone(), data);
                 }
+                if now.level >= FeatureLevel::TWELFTH {
+                    self.tenure.note_return(data);
+                }
                 // A worker without clients must not stand in for a serving one of the same name.
                 let name = if standing.takes_clients() { name } else { agent };
                 self.rows.push_back(WorkerRow {
@@ -177,7 +180,8 @@ impl WorkerTable {
             let refusal = rivals.find_map(|row| row.program.refusal_of(program));
             return refusal.map_or(Ok(Standing::HasHandlers), Err);
         }
-        if let Some(refusal) = serving().find_map(|row| row.program.refusal_of_emits(program)) {
+        let mut programs = serving().map(|row| &row.program).chain(&self.served);
+        if let Some(refusal) = programs.find_map(|other| other.refusal_of_emits(program)) {
             Err(refusal)
         } else if is_foreign || serving().any(|row| row.program.refusal_of(program).is_some()) {
             Ok(Standing::OnlyEmits)

@@ -40,7 +40,8 @@ const OTHER_APPLICATION = 4409;
 const STANDING_CHANGED = 4411;
 const OWN_CLUSTER =
   "Two different servers would get each other's clients and emits. " +
-  "Give this one a cluster of its own, or start it without FLOTILLA_URL. If it only emits, set FLOTILLA_ROLE=job";
+  "Give this one a cluster of its own, or start it without FLOTILLA_URL. If it only emits, set FLOTILLA_ROLE=job. " +
+  "If it has no handlers and replaces the other server, set FLOTILLA_ROLE=worker";
 const PROGRAM_FIX = `${OWN_CLUSTER}. Only if it is the same server with another entry file, set FLOTILLA_PROGRAM to the name that the other workers have`;
 const APPLICATION_FIX = `${OWN_CLUSTER}. Only if it is the same server under another name, set FLOTILLA_APPLICATION (or the option flotilla.application) to the name that the other workers have`;
 const CHANNEL_FIX = `${OWN_CLUSTER}. Only if it is the same server with another Redis key, set FLOTILLA_PROGRAM`;

@@ -296,6 +296,8 @@ class Nodes:
         self.takeover.last_tenure.note_failed_dial(url, is_refused(error), tenure)
         node = urlsplit(url).netloc
         fault = misconfiguration(node, error, self.extras.get("program", ""))
+        if fault and self._lacks_handlers and close_code(error) == OTHER_APPLICATION:
+            fault += ". If this server replaces the other one, set FLOTILLA_ROLE=worker"
         (self._refusing.add if fault else self._refusing.discard)(url)
         is_lasting = len(self._refusing) == self._count or close_code(error) == OTHER_APPLICATION
         if (is_lasting and not self._was_linked) or (self._is_tolerated and close_code(error) == OTHER_APPLICATION):

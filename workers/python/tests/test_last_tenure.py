@@ -3,40 +3,36 @@
 from flotilla_worker.link.lease import Lease
 from flotilla_worker.standby.last_tenure import LastTenure
 
-LATER = 60
-
 
 def lost_link(worker_count):
-    """The active worker of three nodes, whose link has ended at the time 0."""
+    """The active worker of three nodes, whose link has ended."""
     tenure = LastTenure()
-    tenure.worker_count = worker_count
-    tenure.note_lease(["lease", 3000, True, 1, "4.77", 2], 0)
-    tenure.note_end_of_link(0)
+    tenure.note_lease(["lease", 3000, True, 1, "4.77", 2])
+    tenure.note_workers(worker_count)
     return tenure
 
 
-def test_worker_with_a_standby_saves_only_before_its_key_can_move_or_with_a_majority_of_witnesses():
+def test_worker_with_a_standby_saves_only_with_a_majority_of_witnesses():
     tenure = lost_link(2)
-    assert tenure.may_save(0.9)
     tenure.note_failed_dial("a", True, None)
     tenure.note_failed_dial("a", True, None)
-    assert not tenure.may_save(1)
+    assert not tenure.may_save
     tenure.note_failed_dial("b", False, "3.11")
-    assert tenure.may_save(LATER)
+    assert tenure.may_save
     tenure.note_failed_dial("a", False, None)
-    assert not tenure.may_save(LATER)
+    assert not tenure.may_save
 
 
 def test_worker_without_a_standby_saves_until_it_learns_of_a_successor():
     tenure = lost_link(1)
     tenure.note_failed_dial("a", False, "5.77")
-    assert tenure.may_save(LATER)
+    assert tenure.may_save
     tenure.note_failed_dial("a", False, "5.88")
-    assert not tenure.may_save(0)
+    assert not tenure.may_save
 
     relinked = lost_link(1)
-    relinked.note_lease(["lease", 3000, False, None], LATER)
-    assert not relinked.may_save(LATER)
+    relinked.note_lease(["lease", 3000, False, None])
+    assert not relinked.may_save
 
 
 def test_after_a_lease_has_run_out_only_one_that_follows_the_last_confirmation_counts():

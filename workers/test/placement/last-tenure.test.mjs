@@ -7,36 +7,36 @@ import { LastTenure } from "../../node/lib/standby/last-tenure.js";
 
 const LATER = 60_000;
 
-/** The active worker of three nodes, whose link has ended at the time 0. */
+/** The active worker of three nodes, whose link has ended. */
 function lostLink(workerCount) {
   const tenure = new LastTenure();
-  tenure.noteLease(["lease", 3000, true, 1, "4.77", 2], workerCount, 0);
-  tenure.noteEndOfLink(0);
+  tenure.noteLease(["lease", 3000, true, 1, "4.77", 2]);
+  tenure.noteWorkers(workerCount);
   return tenure;
 }
 
-test("a worker with a standby saves only before its key can move, or with a majority of witnesses", () => {
+test("a worker with a standby saves only with a majority of witnesses", () => {
   const tenure = lostLink(2);
-  assert.deepEqual([tenure.maySave(999), tenure.maySave(1000)], [true, false]);
+  assert.equal(tenure.maySave, false);
   tenure.noteFailedDial("a", { isRefused: true });
   tenure.noteFailedDial("a", { isRefused: true });
-  assert.equal(tenure.maySave(LATER), false);
+  assert.equal(tenure.maySave, false);
   tenure.noteFailedDial("b", { tenure: "3.11" });
-  assert.equal(tenure.maySave(LATER), true);
+  assert.equal(tenure.maySave, true);
   tenure.noteFailedDial("a", {});
-  assert.equal(tenure.maySave(LATER), false, "a node that does not respond may be serving");
+  assert.equal(tenure.maySave, false, "a node that does not respond may be serving");
 });
 
 test("a worker without a standby saves until it learns of a successor", () => {
   const tenure = lostLink(1);
   tenure.noteFailedDial("a", { tenure: "5.77" });
-  assert.equal(tenure.maySave(LATER), true);
+  assert.equal(tenure.maySave, true);
   tenure.noteFailedDial("a", { tenure: "5.88" });
-  assert.equal(tenure.maySave(0), false);
+  assert.equal(tenure.maySave, false);
 
   const relinked = lostLink(1);
-  relinked.noteLease(["lease", 3000, false, null], 1, LATER);
-  assert.equal(relinked.maySave(LATER), false);
+  relinked.noteLease(["lease", 3000, false, null]);
+  assert.equal(relinked.maySave, false);
 });
 
 test("after a lease has run out, only one that follows the node's confirmation counts", (t) => {

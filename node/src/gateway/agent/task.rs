@@ -315,7 +315,8 @@ impl WorkerAgent {
                     self.listing.list(&mut self.link).await?;
                 }
                 _ = pings.tick() => {
-                    stream.ping(self.may_read(), self.link.gateway.config.pings_until_lost())?;
+                    let expects_pong = self.may_read() && !self.listing.awaits_last_save();
+                    stream.ping(expects_pong, self.link.gateway.config.pings_until_lost())?;
                 }
                 () = &mut stopping => {
                     // A node that has just started must get its offer, so that it can take the worker.

@@ -1,7 +1,13 @@
 //! Decides when a standby that has loaded data at its start must restart, or gets a warning.
 
+use std::time::Duration;
+
 use super::Takeover;
 use crate::gateway::Gateway;
+use crate::state::FeatureLevel;
+
+/// How long standbys wait for the exit of an active worker whose node has version 0.2.0.
+const OLD_NODE_WAIT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StandbyStep {
@@ -27,7 +33,9 @@ impl Standby {
         let raft = gateway.io.cluster().raft();
         match (gateway.takeover(), active) {
             (Some(Takeover::Restart), None) if raft.read_state(|it| it.must_restart(agent)) => {
-                return StandbyStep::Restart;
+                if !may_still_save(gateway) {
+                    return StandbyStep::Restart;
+                }
             }
             // A reloader starts the next process while the lease of a killed one still runs.
             (Some(Takeover::Warn), Some(active)) if active != agent => {
@@ -41,4 +49,13 @@ impl Standby {
         }
         StandbyStep::Continue
     }
+}
+
+/// A node of 0.2.0 ends the tenure at `release`, before the shutdown code has run.
+fn may_still_save(gateway: &Gateway) -> bool {
+    let raft = gateway.io.cluster().raft();
+    let last = raft.read_state(|state| state.tenure()).agent;
+    raft.feature_level() < FeatureLevel::TWELFTH
+        && raft.ended_tenure().is_some_and(|(_, at)| at.elapsed() < OLD_NODE_WAIT)
+        && gateway.router().workers.iter().any(|worker| worker.agent == last)
 }

@@ -44,6 +44,7 @@ fn server_without_handlers_only_emits_beside_another_program_even_while_that_res
     assert_eq!(log.link_program(21, "named", false), Outcome::OtherApplication("chat".into()));
     log.step(1, 0, 10, GONE);
     assert_eq!(log.standing_after_link(22, "chat/api.js", false), Standing::OnlyEmits);
+    assert_eq!(log.link_program(21, "named", false), Outcome::OtherApplication("chat".into()));
     assert!(!log.state.takes_buckets() && !log.state.has_workers_at(1));
 
     assert_eq!(log.standing_after_link(11, "chat/chat.js", false), Standing::LacksHandlers);

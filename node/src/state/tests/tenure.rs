@@ -86,3 +86,15 @@ fn worker_without_loaded_data_takes_over_at_once_and_may_report_its_data_later()
     log.link_with_data(2, 32, 300, 0);
     assert_eq!(log.active_at(0), Some(32));
 }
+
+#[test]
+fn process_that_starts_between_two_links_of_the_active_worker_has_old_data() {
+    let mut log = Log::at(FeatureLevel::TWELFTH);
+    log.link_with_data(1, 11, 100, 0);
+    assert_eq!(log.active_at(0), Some(11));
+    log.link_with_data(2, 12, 100, 0);
+    log.link_with_data(2, 21, 200, 1);
+    log.step(2, 0, 12, WorkerStep::Gone { may_return: false });
+    log.step(1, 0, 11, WorkerStep::Gone { may_return: false });
+    assert_eq!(log.active_at(0), None);
+}

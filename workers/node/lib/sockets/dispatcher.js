@@ -311,7 +311,7 @@ class Dispatcher {
    * @param {NodeFrame[]} backlog
    */
   dropBacklog(backlog) {
-    for (const frame of backlog) if (frame[0] === "resumed") this.receive(frame);
+    for (const frame of backlog) if (frame[0] === "resumed" || frame[0] === "workers") this.receive(frame);
     for (const [kind, s] of backlog)
       if (kind === "event" && this.handles.get(s)?.connection.details.remote === false) this.#skippedEvents += 1;
   }
@@ -418,7 +418,7 @@ class Dispatcher {
     },
     lease: (frame) => {
       if (!this.hasReleased) this.worker.outbound.changeRole(frame[2] ? "activate" : "stand by");
-      this.worker.takeover.lastTenure.noteLease(frame, this.worker.workerCount, performance.now());
+      this.worker.takeover.lastTenure.noteLease(frame);
       this.worker.standby.leased();
     },
     settled: ([, number]) => this.worker.outbound.acknowledge(number),
@@ -429,6 +429,7 @@ class Dispatcher {
     },
     workers: ([, count]) => {
       this.worker.workerCount = Math.max(count, 1);
+      this.worker.takeover.lastTenure.noteWorkers(count);
       this.worker.standby.workersChanged();
     },
     request: async ([, q, question]) => {
@@ -773,7 +774,6 @@ class Dispatcher {
     if (this.worker.link) this.questions.holdProcess();
     else this.questions.abandonAll();
     this.worker.standby.unlinked();
-    this.worker.takeover.lastTenure.noteEndOfLink(performance.now());
     // No other worker gets the held events, and the code after an `await` may add a listener for the end.
     const isHolding = () => [...this.#connections.values()].some(({ heldFrames }) => heldFrames?.isHolding);
     while (isHolding()) {

@@ -1,16 +1,12 @@
 // Decides whether the last active worker may still save, after it has lost contact with the cluster. No I/O.
 "use strict";
 
-/** The key moves at the earliest this long after the lease or the link has ended. */
-const MOVE_DELAY_MS = 1000;
-
 /** @param {string} token names a tenure */
 function parseTenure(token) {
   const [number, process] = token.split(".");
   return { number: Number(number), process };
 }
 
-/** Times are by `performance.now()`. */
 class LastTenure {
   /** Whether no other process is known to have been active since this one. */
   isOwn = false;
@@ -19,26 +15,22 @@ class LastTenure {
   #neededWitnesses = Infinity;
   /** @type {Set<string>} the URLs of the nodes that are down, or know of no later tenure */
   #witnesses = new Set();
+  #workerCount = 1;
   #hadStandby = false;
-  #exclusiveUntil = -Infinity;
 
-  /**
-   * @param {import("../link/frames").FrameOf<"lease">} lease
-   * @param {number} workerCount includes this worker
-   * @param {number} now
-   */
-  noteLease([, ms, isActive, , token, neededWitnesses = Infinity], workerCount, now) {
+  /** @param {import("../link/frames").FrameOf<"lease">} lease */
+  noteLease([, , isActive, , token, neededWitnesses = Infinity]) {
     this.isOwn = Boolean(isActive || token);
     this.#token = token;
     this.#neededWitnesses = neededWitnesses;
     this.#witnesses.clear();
-    this.#hadStandby ||= this.isOwn && workerCount > 1;
-    this.#exclusiveUntil = now + ms + MOVE_DELAY_MS;
+    this.noteWorkers(this.#workerCount);
   }
 
-  /** @param {number} now */
-  noteEndOfLink(now) {
-    this.#exclusiveUntil = Math.min(this.#exclusiveUntil, now + MOVE_DELAY_MS);
+  /** @param {number} count includes this worker. A frame that was read after the lease has expired counts too */
+  noteWorkers(count) {
+    this.#workerCount = count;
+    this.#hadStandby ||= this.isOwn && count > 1;
   }
 
   /**
@@ -54,10 +46,8 @@ class LastTenure {
     else this.#witnesses.delete(url);
   }
 
-  /** @param {number} now */
-  maySave(now) {
-    const hasNoSuccessor = !this.#hadStandby || this.#witnesses.size >= this.#neededWitnesses;
-    return this.isOwn && (hasNoSuccessor || now < this.#exclusiveUntil);
+  get maySave() {
+    return this.isOwn && (!this.#hadStandby || this.#witnesses.size >= this.#neededWitnesses);
   }
 }
 

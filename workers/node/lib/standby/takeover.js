@@ -17,7 +17,8 @@ const RESTART =
   "this standby exits, because another worker has served since its start, so its data may be old. " +
   "Its supervisor must start it again. If the application loads nothing at its start, set FLOTILLA_TAKEOVER=immediate";
 const NO_SHUTDOWN =
-  "this worker stops without the application's shutdown code, because another worker may have served since its start, so its data may be old";
+  "this worker stops without the application's shutdown code, because another worker may have served since its start, so its data may be old. " +
+  "If this process is a job, set FLOTILLA_ROLE=job";
 
 /** Unlike `process.exit`, runs no listener. Libraries for exit hooks replace it later. */
 const reallyExit = /** @type {any} */ (process).reallyExit.bind(process);
@@ -72,7 +73,7 @@ class Takeover {
   get mayHaveOldData() {
     const { options, outbound, standby } = this.#worker;
     if (options.takesOverAtOnce || this.#hasLeftAsActive || standby.hasLeasedKey) return false;
-    if (this.lastTenure.maySave(performance.now())) return false;
+    if (this.lastTenure.maySave) return false;
     if (this.#kind === undefined) return options.expectsStandbys;
     return this.#kind === "restart" || (this.#kind === "warn" && outbound.role === Role.STANDBY);
   }

@@ -234,9 +234,9 @@ class LinkCore:
             elif frame[0] == "fenced":
                 self._outbound.fence(True in frame[1:2])
             elif frame[0] == "workers":
-                last_tenure.worker_count = frame[1]
-            elif frame[0] == "lease" and lease.is_valid(now := self._clock()):
-                last_tenure.note_lease(frame, now)
+                last_tenure.note_workers(frame[1])
+            elif frame[0] == "lease" and lease.is_valid(self._clock()):
+                last_tenure.note_lease(frame)
             elif frame[0] == "move" and self._move is Move.NONE and not self.is_leaving:
                 self._move = Move.DIALLING
                 ticket = frame[1]
@@ -478,7 +478,6 @@ class LinkCore:
         self._ended_at = self._clock()
         self.liveness.note_awake(self._ended_at)
         self.liveness.lease.note_end_of_link()
-        self._nodes.takeover.last_tenure.note_end_of_link(self._ended_at)
         self._nodes.lost_link = None if "released" in self._steps else self._welcome["link"]
         self._receiver.events.note_end_of_link()
         self._receiver.end("released" in self._steps, self._host.is_stopping)

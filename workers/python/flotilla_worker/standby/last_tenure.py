@@ -4,9 +4,6 @@ import math
 from collections.abc import Sequence
 from typing import Any
 
-# The key moves at the earliest so many seconds after the lease or the link has ended.
-MOVE_DELAY = 1
-
 
 def parse_tenure(token: str) -> tuple[int, str]:
     """Returns the number of a tenure, and its process."""
@@ -15,30 +12,27 @@ def parse_tenure(token: str) -> tuple[int, str]:
 
 
 class LastTenure:
-    """Times are by `time.monotonic`."""
-
     def __init__(self) -> None:
         # Whether no other process is known to have been active since this one.
         self.is_own = False
-        # Includes this worker.
-        self.worker_count = 1
+        self._worker_count = 1
         # A node of 0.2.0 sends none.
         self._token: str | None = None
         self._needed_witnesses = math.inf
         # The URLs of the nodes that are down, or know of no later tenure.
         self._witnesses: set[str] = set()
         self._had_standby = False
-        self._exclusive_until = -math.inf
 
-    def note_lease(self, lease: Sequence[Any], now: float) -> None:
+    def note_lease(self, lease: Sequence[Any]) -> None:
         self._token, self._needed_witnesses = lease[4:6] or (None, math.inf)
         self.is_own = bool(lease[2] or self._token)
         self._witnesses.clear()
-        self._had_standby |= self.is_own and self.worker_count > 1
-        self._exclusive_until = now + lease[1] / 1000 + MOVE_DELAY
+        self.note_workers(self._worker_count)
 
-    def note_end_of_link(self, now: float) -> None:
-        self._exclusive_until = min(self._exclusive_until, now + MOVE_DELAY)
+    def note_workers(self, count: int) -> None:
+        """`count` includes this worker. A frame that was read after the lease has expired counts too."""
+        self._worker_count = count
+        self._had_standby |= self.is_own and count > 1
 
     def note_failed_dial(self, url: str, is_refused: bool, tenure: str | None) -> None:
         """`tenure` is the latest one that the node knows."""
@@ -52,6 +46,6 @@ class LastTenure:
         else:
             self._witnesses.discard(url)
 
-    def may_save(self, now: float) -> bool:
-        has_no_successor = not self._had_standby or len(self._witnesses) >= self._needed_witnesses
-        return self.is_own and (has_no_successor or now < self._exclusive_until)
+    @property
+    def may_save(self) -> bool:
+        return self.is_own and (not self._had_standby or len(self._witnesses) >= self._needed_witnesses)

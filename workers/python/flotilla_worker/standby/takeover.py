@@ -29,7 +29,7 @@ RESTART = (
 )
 NO_SHUTDOWN = (
     "this worker stops without the application's shutdown code, because another worker may have served since its "
-    "start, so its data may be old"
+    "start, so its data may be old. If this process is a job, set FLOTILLA_ROLE=job"
 )
 
 
@@ -106,7 +106,7 @@ class Takeover:
     @property
     def may_have_old_data(self) -> bool:
         is_guarded = self._kind == "restart" or (self._kind == "warn" and self._outbound.role is Role.STANDBY)
-        is_current = self._has_left_as_active or self.last_tenure.may_save(time.monotonic())
+        is_current = self._has_left_as_active or self.last_tenure.may_save
         return is_guarded and not is_current and not self._is_immediate
 
     def exit_if_old(self) -> None:

@@ -126,6 +126,11 @@ impl WorkerListing {
         }
     }
 
+    /// Shutdown code that blocks answers no pings, so only `gateway.save_timeout` may end it.
+    pub(super) fn awaits_last_save(&self) -> bool {
+        self.last_save.deadline().is_some()
+    }
+
     /// Handles the frame `release`. The last active worker of [`Placement::Single`] keeps its key
     /// while its shutdown code runs. Any other worker frees its keys now.
     pub(super) fn handle_release(&mut self, link: &Link) {
