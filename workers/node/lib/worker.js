@@ -194,7 +194,8 @@ class Worker {
       watchProcess(this);
       this.standby.started();
       const stop = new AbortController();
-      const ended = this.#keepLinked(stop.signal).finally(() => {
+      const served = this.#keepLinked(stop.signal).then(() => this.takeover.askNodes());
+      const ended = served.finally(() => {
         stop.abort();
         this.#run = undefined;
         unwatchProcess(this);

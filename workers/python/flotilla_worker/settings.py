@@ -284,6 +284,15 @@ class Nodes:
         self._turn = self._urls.index(url)
         self.namespaces.note_move()
 
+    def urls_to_ask(self) -> list[str]:
+        """After a stop without a handover, the worker dials each node once. Earlier responses may be old or missing."""
+        return list(self._urls) if self.takeover.needs_witnesses else []
+
+    def note_response(self, url: str, error: BaseException | None) -> None:
+        """`error` is `None` if the node accepts workers."""
+        tenure = error.response.headers.get("flotilla-tenure") if isinstance(error, InvalidStatus) else None
+        self.takeover.last_tenure.note_failed_dial(url, error is not None and is_refused(error), tenure)
+
     def failed(self, error: BaseException) -> float:
         """Returns the seconds until the next attempt. Raises if all nodes refuse the worker before its first link."""
         if close_code(error) == OLD_DATA:
@@ -292,8 +301,7 @@ class Nodes:
         if close_code(error) == STANDING_CHANGED:
             return 0
         url = self._urls[self._turn]
-        tenure = error.response.headers.get("flotilla-tenure") if isinstance(error, InvalidStatus) else None
-        self.takeover.last_tenure.note_failed_dial(url, is_refused(error), tenure)
+        self.note_response(url, error)
         node = urlsplit(url).netloc
         fault = misconfiguration(node, error, self.extras.get("program", ""))
         if fault and self._lacks_handlers and close_code(error) == OTHER_APPLICATION:

@@ -224,6 +224,38 @@ describe("a standby", { concurrency: 2 }, () => {
       assert.deepEqual(stored(), []);
     });
 
+    test(`${name}: the active worker saves if it is stopped as its node dies`, async (t) => {
+      const { cluster, start, stored, add } = await startSite(t, program);
+      const [node] = cluster.nodes;
+      const active = start();
+      const pid = await add(1);
+      start();
+      await untilWorkers([node], 2);
+      await add(2);
+      // The signal is pending when the worker notices the end of its link, so it has not dialled yet.
+      active.signalGroup("SIGSTOP");
+      await node.stop("SIGKILL");
+      active.signalGroup("SIGTERM");
+      active.signalGroup("SIGCONT");
+      await within("the exit", active.ended, () => active.output);
+      assert.deepEqual(stored(), [1, 2, `end of ${pid}`], active.output);
+    });
+
+    test(`${name}: a paused worker that is stopped does not overwrite a successor that started later`, async (t) => {
+      const { cluster, start, stored, add } = await startSite(t, program);
+      const paused = start();
+      await add(1);
+      paused.signalGroup("SIGSTOP");
+      const standby = start({ FLOTILLA_TAKEOVER: "immediate" });
+      await standby.says(/linked to the node/);
+      await untilWorkers(cluster.nodes, 1);
+      await add(2);
+      paused.signalGroup("SIGTERM");
+      paused.signalGroup("SIGCONT");
+      await within("the exit", paused.ended, () => paused.output);
+      assert.deepEqual(stored(), [1, 2], paused.output);
+    });
+
     test(`${name}: starts once after a crash, and waits for a slow exit only until the timeout`, async (t) => {
       const { cluster, start, add } = await startSite(t, program, { "gateway.save_timeout": "1s" });
       const [node] = cluster.nodes;
@@ -290,6 +322,24 @@ describe("a standby", { concurrency: 2 }, () => {
       await active.stop("SIGTERM");
       await standby.says(/takes over with the data that it loaded.*In production it would exit/);
       assert.doesNotMatch(active.output + second.output, /takes over/);
+    });
+  }
+
+  const JOBS = {
+    "a Node.js process that has not listened for an hour": [
+      "node",
+      "-e",
+      `process.uptime = () => 3600; require("../notes.js")`,
+    ],
+    "a Celery worker": ["python", "-c", `import sys; sys.modules["celery.apps.worker"] = sys; import notes`],
+  };
+  for (const [name, command] of Object.entries(JOBS)) {
+    test(`${name} is a job, and runs its shutdown code`, async (t) => {
+      const { start } = await startSite(t, [command, "threading"]);
+      const job = start({ NEVER_LISTENS: "1", FLOTILLA_STANDBY_EMITS: "local" });
+      await job.says(/^loaded$/m);
+      await job.stop("SIGTERM");
+      assert.match(job.output, /^shutdown code$/m);
     });
   }
 

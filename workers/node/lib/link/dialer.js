@@ -12,6 +12,7 @@ const { NO_LISTENER, WebSocketClient } = require("./websocket");
  */
 
 const NEXT_ATTEMPT_MS = 1000;
+const PROBE_TIMEOUT_MS = 1000;
 /** How long a node may take for the handshake of the WebSocket, and again for its `welcome`. */
 const DIAL_TIMEOUT_MS = 10_000;
 const NO_ANSWER = { reason: "it does not answer" };
@@ -96,4 +97,28 @@ class Dialer {
   }
 }
 
-module.exports = { DIAL_TIMEOUT_MS, Dialer, NOT_NEEDED, NO_ANSWER, urlsAfter };
+/**
+ * Dials one node without linking to it.
+ * @param {URL} url
+ * @param {import("../options").Options} options
+ * @returns {Promise<import("./websocket").Failure>} `NOT_NEEDED` if the node accepts workers
+ */
+function probe(url, { key, tls }) {
+  return new Promise((resolve) => {
+    const timer = setTimeout(() => ws.fail(NO_ANSWER), PROBE_TIMEOUT_MS);
+    const ws = new WebSocketClient(
+      url,
+      { authorization: `Bearer ${key}`, tls },
+      {
+        ...NO_LISTENER,
+        open: () => ws.fail(NOT_NEEDED),
+        close: (failure) => {
+          clearTimeout(timer);
+          resolve(failure);
+        },
+      },
+    );
+  });
+}
+
+module.exports = { DIAL_TIMEOUT_MS, Dialer, NOT_NEEDED, NO_ANSWER, probe, urlsAfter };

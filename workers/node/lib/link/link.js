@@ -22,7 +22,7 @@ const { NO_LISTENER } = require("./websocket");
 /** @import { NodeFrame, Welcome, WorkerFrame } from "./frames" */
 /**
  * @typedef {import("./websocket").Failure} Failure
- * @typedef {{ receive(frame: NodeFrame): void, receiveSettings(offer: any): void, isUrgent(frame: NodeFrame): boolean, dropBacklog(backlog: NodeFrame[]): void, finishMessage(): void, noteDropped(): void, checkSilence(): void, worker: { outbound: { isFenced: boolean, numberDone(): number } } }} Receiver
+ * @typedef {{ receive(frame: NodeFrame): void, receiveSettings(offer: any): void, isUrgent(frame: NodeFrame): boolean, dropBacklog(backlog: NodeFrame[]): void, finishMessage(): void, noteDropped(): void, noteWorkers(count: number): void, checkSilence(): void, worker: { outbound: { isFenced: boolean, numberDone(): number } } }} Receiver
  */
 
 const CLOSE_TIMEOUT_MS = 5000;
@@ -299,6 +299,8 @@ class Link {
         if (frame[0] === "lease") this.#lease.renew(frame[1]);
         else if (frame[0] === "confirmed") this.#lease.confirm(frame[1]);
         else if (frame[0] === "released") this.#lease.release();
+        // Without a lease, no frame is handled. A stop signal must still know of a standby.
+        else if (frame[0] === "workers") this.#receiver.noteWorkers(frame[1]);
         if ((frame[0] === "event" || frame[0] === "answer") && frame[3] > 0)
           decode(frame[2], this.#messageAttachments.splice(0, frame[3]));
         this.#inbox.push(frame);

@@ -12,6 +12,8 @@ const { warnNow } = require("../warnings");
 
 /** pm2 stops a process with SIGINT. */
 const SIGNALS = ["SIGTERM", "SIGINT"];
+/** A process that has started no server in this time is a job, which needs its own shutdown code. */
+const LONGEST_START_SECONDS = 300;
 
 /** @type {Set<Worker>} the workers that have started and not ended */
 const workers = new Set();
@@ -117,7 +119,7 @@ function onExit(code) {
 /** @param {string} signal */
 function onSignalBeforeStart(signal) {
   // A primary process serves nobody, and its listeners stop its children.
-  if (!hasClusterWorkers()) exitWithoutShutdown();
+  if (!hasClusterWorkers() && process.uptime() < LONGEST_START_SECONDS) exitWithoutShutdown();
   endStartGuard();
   if (process.listenerCount(signal) === 0) process.kill(process.pid, signal);
 }

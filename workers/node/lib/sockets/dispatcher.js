@@ -311,9 +311,14 @@ class Dispatcher {
    * @param {NodeFrame[]} backlog
    */
   dropBacklog(backlog) {
-    for (const frame of backlog) if (frame[0] === "resumed" || frame[0] === "workers") this.receive(frame);
+    for (const frame of backlog) if (frame[0] === "resumed") this.receive(frame);
     for (const [kind, s] of backlog)
       if (kind === "event" && this.handles.get(s)?.connection.details.remote === false) this.#skippedEvents += 1;
+  }
+
+  /** @param {number} count of a `workers` frame that was read, and may never be handled */
+  noteWorkers(count) {
+    this.worker.takeover.lastTenure.noteWorkers(count);
   }
 
   /**
@@ -429,7 +434,6 @@ class Dispatcher {
     },
     workers: ([, count]) => {
       this.worker.workerCount = Math.max(count, 1);
-      this.worker.takeover.lastTenure.noteWorkers(count);
       this.worker.standby.workersChanged();
     },
     request: async ([, q, question]) => {

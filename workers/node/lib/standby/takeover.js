@@ -1,6 +1,7 @@
 // With the placement "single", keeps a process with old data from serving it, and from saving it at its exit.
 "use strict";
 
+const { probe } = require("../link/dialer");
 const { LastTenure } = require("./last-tenure");
 const { defaults } = require("../options");
 const { Role } = require("./role");
@@ -76,6 +77,16 @@ class Takeover {
     if (this.lastTenure.maySave) return false;
     if (this.#kind === undefined) return options.expectsStandbys;
     return this.#kind === "restart" || (this.#kind === "warn" && outbound.role === Role.STANDBY);
+  }
+
+  /** After a stop without a handover, asks each node for the latest tenure. Earlier responses may be old or missing. */
+  async askNodes() {
+    const { options, isExiting } = this.#worker;
+    const isGuarded = isExiting && this.#kind === "restart" && !options.takesOverAtOnce;
+    if (!isGuarded || !this.lastTenure.isOwn || this.#hasLeftAsActive) return;
+    await Promise.all(
+      options.urls.map(async (url) => this.lastTenure.noteFailedDial(url.href, await probe(url, options))),
+    );
   }
 
   /** Called after a stop signal. */

@@ -176,6 +176,13 @@ class BlockingUplink:
                 BlockingLink(self, nodes, dialled).serve()
             except (OSError, WebSocketException) as error:
                 self.eio.sleep(nodes.failed(error))
+        for url in nodes.urls_to_ask():
+            try:
+                open_websocket(self.eio, url, nodes.headers, DIAL_WAIT).stream.socket.close()
+            except (OSError, WebSocketException) as error:
+                nodes.note_response(url, error)
+            else:
+                nodes.note_response(url, None)
 
 
 class BlockingLink:

@@ -16,7 +16,7 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-from flotilla_worker.standby.takeover import NO_SHUTDOWN, exit_at_once, expects_standbys
+from flotilla_worker.standby.takeover import NO_SHUTDOWN, exit_at_once, expects_standbys, may_be_starting
 
 from .. import patching
 from ..settings import has_cluster, log, role
@@ -87,7 +87,8 @@ class Launch:
         def stop() -> None:
             received.append(None)
             # A supervisor serves nobody, and its handlers stop its children.
-            if not (has_children() and (listeners.open_listeners() or web_servers.is_reloader_of_uvicorn())):
+            is_supervisor = has_children() and (listeners.open_listeners() or web_servers.is_reloader_of_uvicorn())
+            if may_be_starting() and not is_supervisor:
                 exit_at_once(0, NO_SHUTDOWN, log)
 
         if signals.open_main_thread():

@@ -114,6 +114,15 @@ class Dialled(NamedTuple):
     frames: list[Frame]
 
 
+async def ask_for_tenure(nodes: Nodes, url: str) -> None:
+    try:
+        (await open_websocket(url, nodes.headers, DIAL_WAIT)).transport.abort()
+    except (OSError, WebSocketException) as error:
+        nodes.note_response(url, error)
+    else:
+        nodes.note_response(url, None)
+
+
 async def dial(nodes: Nodes, url: str, ticket: str | None = None) -> Dialled:
     """With the `ticket` of a move, the node must continue the present link."""
     for dials in range(1, forks.MAX_DIALS + 1):
@@ -278,6 +287,8 @@ class Uplink:
                 await asyncio.sleep(nodes.failed(failure))
             while self._link and self._link.core.delays_next_link:  # noqa: ASYNC110
                 await asyncio.sleep(HANDOVER_INTERVAL)
+        if os.getpid() == pid and (urls := nodes.urls_to_ask()):
+            await asyncio.gather(*(ask_for_tenure(nodes, url) for url in urls))
         self._has_stopped = True
         if self._exit:
             raise self._exit

@@ -23,6 +23,8 @@ RESTART_CODE = 75
 STARTUP_FAILURE = 3
 # The seconds in which waiting requests are refused.
 LAST_RESPONSES = 0.15
+# A process that has started no server in so many seconds is a job, which needs its own shutdown code.
+LONGEST_START = 300
 RESTART = (
     "this standby exits, because another worker has served since its start, so its data may be old. Its supervisor "
     "must start it again. If the application loads nothing at its start, set FLOTILLA_TAKEOVER=immediate"
@@ -68,6 +70,12 @@ def expects_standbys() -> bool:
     return any(os.environ.get(name, "").strip() for name in ("FLOTILLA_STANDBY_EMITS", "FLOTILLA_TAKEOVER"))
 
 
+def may_be_starting() -> bool:
+    """Whether a process without a running server may still become a worker."""
+    # Only the workers of Celery load this module. An application that sends tasks does not.
+    return steady_seconds() - STARTED_AT < LONGEST_START and "celery.apps.worker" not in sys.modules
+
+
 class Takeover:
     """Outlasts the links. Any thread may call it."""
 
@@ -108,6 +116,12 @@ class Takeover:
         is_guarded = self._kind == "restart" or (self._kind == "warn" and self._outbound.role is Role.STANDBY)
         is_current = self._has_left_as_active or self.last_tenure.may_save
         return is_guarded and not is_current and not self._is_immediate
+
+    @property
+    def needs_witnesses(self) -> bool:
+        """Whether the nodes' responses decide if this stopped worker may save."""
+        is_guarded = self._kind == "restart" and not self._is_immediate
+        return is_guarded and self.last_tenure.is_own and not self._has_left_as_active
 
     def exit_if_old(self) -> None:
         """Called after the handover of a process that will exit."""
