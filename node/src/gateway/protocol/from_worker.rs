@@ -246,6 +246,8 @@ pub(crate) enum AgentCommand {
     Broken,
     /// Another program serves the cluster now, and has not checked the worker's clients.
     Displaced,
+    /// The `done` frames that follow are ahead of changes that wait for the quorum.
+    Uncommitted,
     /// The worker of the agent with this id has not crashed.
     Survived(u64),
     /// In place of a `data`. `base` is the CRC-32 of the socket's previous `data`.
@@ -538,6 +540,7 @@ impl CommandParser<'_> {
             "blame" => WorkerCommand::OfAgent(AgentCommand::Poison),
             "broken" => WorkerCommand::OfAgent(AgentCommand::Broken),
             "displaced" => WorkerCommand::OfAgent(AgentCommand::Displaced),
+            "uncommitted" => WorkerCommand::OfAgent(AgentCommand::Uncommitted),
             "survived" => WorkerCommand::OfAgent(AgentCommand::Survived(self.number()?)),
             kind => return self.with_target(kind),
         })

@@ -1,6 +1,7 @@
 //! Reads the members of rooms with presence, for Rust, for workers and for push.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytestring::ByteString;
@@ -10,11 +11,14 @@ use super::room_names;
 use crate::adapter::Cluster;
 use crate::raft::Status;
 use crate::server::base::presence::RoomMember;
-use crate::state::{Member, RoomKey, Roster};
+use crate::state::{Member, RoomKey, Roster, State};
 use crate::util::errors::ErrorKind;
 
 /// How often a reader looks whether the leader has updated the roster.
 const UPDATE_POLL: Duration = Duration::from_millis(20);
+
+/// A change that is undone before the leader sees it causes no update, so a reader compares again.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The leader updates the roster every 250 ms. This leaves time for an election.
 const MAX_UPDATE_WAIT: Duration = Duration::from_secs(3);
@@ -54,36 +58,26 @@ impl MemberLists {
     pub(crate) async fn updated(mut self, cluster: &Cluster) -> Self {
         let raft = cluster.raft();
         let deadline = Instant::now() + MAX_UPDATE_WAIT;
-        let mut awaited: Option<BTreeSet<_>> = None;
+        let mut awaited: Option<BTreeSet<(usize, Arc<str>)>> = None;
         loop {
             let view = raft.view();
             let version = view.presence().version;
-            let mut unannounced = BTreeSet::new();
-            for (number, room) in self.rooms.iter().enumerate() {
-                let names = room_names::to_select(vec![(*room.name).into()]);
-                let has_members =
-                    |name: &&ByteString| !view.nodes_of_room(&room.namespace, name).is_empty();
-                // A room that is named after a socket's id may be stored with a prefix.
-                let guests = names.get(1).filter(has_members);
-                let users = view.unannounced_users(room, guests.unwrap_or(&names[0]));
-                unannounced.extend(users.into_iter().map(|user| (number, user)));
-            }
+            self.roster = view.presence().roster.clone();
+            let rooms = self.rooms.clone();
+            // The comparison reads up to 10,000 sessions per room, and this thread serves clients.
+            let compared = tokio::task::spawn_blocking(move || unannounced_users(&view, &rooms));
+            let mut unannounced = compared.await.unwrap_or_default();
             // Later changes do not extend the wait.
             unannounced.retain(|it| awaited.as_ref().is_none_or(|awaited| awaited.contains(it)));
-            self.roster = view.presence().roster.clone();
-            drop(view);
-            if unannounced.is_empty() {
+            if unannounced.is_empty() || Instant::now() >= deadline {
                 return self;
             }
             awaited = Some(unannounced);
-            while raft.read_state(|state| state.presence().version) == version {
-                if Instant::now() >= deadline {
-                    return self;
-                }
+            let recheck_at = deadline.min(Instant::now() + RECHECK_INTERVAL);
+            while raft.read_state(|state| state.presence().version) == version
+                && Instant::now() < recheck_at
+            {
                 tokio::time::sleep(UPDATE_POLL).await;
-            }
-            if Instant::now() >= deadline {
-                awaited = Some(BTreeSet::new());
             }
         }
     }
@@ -118,4 +112,19 @@ impl MemberLists {
     pub(super) fn to_values(&self) -> Vec<RoomMember> {
         self.after(None).map(|(room, user, member)| RoomMember::new(room, user, member)).collect()
     }
+}
+
+/// The users whose join or leave the roster does not show yet, each with the index of its room.
+fn unannounced_users(state: &State, rooms: &[RoomKey]) -> BTreeSet<(usize, Arc<str>)> {
+    let mut unannounced = BTreeSet::new();
+    for (number, room) in rooms.iter().enumerate() {
+        let names = room_names::to_select(vec![(*room.name).into()]);
+        let has_members =
+            |name: &&ByteString| !state.nodes_of_room(&room.namespace, name).is_empty();
+        // A room that is named after a socket's id may be stored with a prefix.
+        let guests = names.get(1).filter(has_members);
+        let users = state.unannounced_users(room, guests.unwrap_or(&names[0]));
+        unannounced.extend(users.into_iter().map(|user| (number, user)));
+    }
+    unannounced
 }

@@ -1,11 +1,12 @@
 //! Follows the phase of each socket of a connection, and runs the handlers for its connect and its
 //! disconnect. `phase_steps.rs` has the rules.
 //!
-//! In a namespace with direct delivery, the adapter usually answers a CONNECT before the cluster
-//! has committed the socket. Until the commit, the socket is *provisional*: it receives direct
-//! packets, but its connect handlers have not run. The protocol core holds the client's events
-//! meanwhile, up to 10 MB by default. If the client leaves before the commit, the application
-//! still gets the connect, these events and the disconnect, in this order.
+//! In a namespace with direct delivery, the adapter answers a CONNECT before the cluster has
+//! committed the socket, unless the namespace has connect handlers, whose changes it waits for.
+//! Until the commit, the socket is *provisional*: it receives direct packets, but its connect
+//! handlers have not run. The protocol core holds the client's events meanwhile, up to 10 MB by
+//! default. If the client leaves before the commit, the application still gets the connect, these
+//! events and the disconnect, in this order.
 
 use std::sync::atomic::Ordering;
 
@@ -14,7 +15,7 @@ use tracing::debug;
 use super::phase_steps::{Handled, PhaseStep};
 use super::{ConnectionSockets, SocketEntry};
 use crate::adapter::{Adapter, ConnectAuth, Recipient};
-use crate::protocol::engineio::{DISCONNECTS_TARGET, ServerCause};
+use crate::protocol::engineio::{DISCONNECTS_TARGET, ServerCause, TransportKind};
 use crate::server::base::event_values::Reason;
 use crate::server::base::handler_calls;
 use crate::server::handlers::handler;
@@ -167,6 +168,10 @@ impl ConnectionSockets {
         handler_calls::while_connecting(socket.recipient(), || self.run_connect_handlers(socket));
         self.has_connect_holds |= socket.recipient().has_connect_hold();
         socket.recipient().release_connect();
+        // A poll gets the CONNECT and the packets behind it together, which saves a second poll.
+        if matches!(self.outbox.transport(), TransportKind::Polling) {
+            socket.recipient().finish_connect_hold(false);
+        }
         // A handler may have closed the connection, which then has no later turn.
         if self.has_connect_holds && self.outbox.closing().is_some() {
             self.finish_connect_holds();

@@ -431,7 +431,8 @@ impl Rows {
             return None;
         }
         let session = &self.sessions.get(&row.session)?.object();
-        let (user, info) = (user_of(session)?, info_of(session, &rules.keys));
+        let user = user_of(session.get(USER_KEY)?)?;
+        let info = info_of(session, &rules.keys);
         let namespace = &*row.scope.namespace;
         // As for rooms: see `PresenceRooms::has`.
         let has_nul = user.contains('\0') || namespace.contains('\0');
@@ -440,8 +441,8 @@ impl Rows {
 }
 
 /// A whole number becomes a text, as in a token.
-pub(super) fn user_of(session: &Map<String, Value>) -> Option<Arc<str>> {
-    match session.get(USER_KEY)? {
+pub(super) fn user_of(value: &Value) -> Option<Arc<str>> {
+    match value {
         Value::String(user) if (1..=MAX_USER_BYTES).contains(&user.len()) => Some((**user).into()),
         Value::Number(user) if !user.is_f64() => Some(user.to_string().into()),
         _ => None,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::tracker::user_of;
 use crate::state::State;
 use crate::state::change::Owner;
+use crate::state::change::login::USER_KEY;
 use crate::state::change::presence::RoomKey;
 
 /// A room with more sockets is not compared, because that would cost more than a page of members.
@@ -27,7 +28,8 @@ impl State {
         let mut users: BTreeSet<_> = sockets
             .filter_map(|id| self.sockets.get(id))
             .filter(|socket| socket.scope.owner != Owner::NOBODY)
-            .filter_map(|socket| user_of(&self.sessions.get(&socket.session)?.object()))
+            .filter_map(|socket| self.sessions.get(&socket.session)?.get(USER_KEY))
+            .filter_map(|value| user_of(&value))
             .filter(|user| !user.contains('\0'))
             .collect();
         for (user, member) in self.presence.roster.members_of(room, None) {

@@ -190,6 +190,8 @@ async fn recovery_waits_for_the_verdict_if_middleware_is_not_skipped() {
     let connect = worker.take("connect").await;
     assert_eq!(connect[3], accepted["sid"]);
     worker.send([json!(["admit", connect[1]]), json!(["accept", connect[1]])]).await;
+    worker.take("admitted").await;
+    worker.send([]).await;
     assert!(client.text().await.starts_with('0'));
 }
 
@@ -220,6 +222,8 @@ async fn worker_gets_the_recovered_data_for_its_check_and_can_add_to_it() {
     let (socket, both) = (&connect[1], json!({"old": 1, "new": 2}));
     let verdict = [json!(["admit", socket]), json!(["accept", socket])];
     worker.send([json!(["data", socket, both])].into_iter().chain(verdict)).await;
+    worker.take("admitted").await;
+    worker.send([]).await;
     assert!(client.text().await.starts_with('0'));
     assert_eq!(json!(*node.io().of("/").sockets()[0].data()), both);
 }

@@ -78,7 +78,7 @@ async fn recovered_client_waits_for_the_handlers_that_follow_a_late_admit() {
     let mut client = node.open().await;
     client.ask("/", &json!({"pid": accepted["pid"], "offset": seen[1]}).to_string()).await;
     let socket = worker.take("connect").await[1].take();
-    worker.send([]).await;
+    // The `done` of `connect` arrives after `admit`, as it does when it waits behind emits.
     worker.send([json!(["admit", socket])]).await;
     worker.expect(json!(["admitted", socket])).await;
     expect_nothing_yet(&mut client, &node).await;

@@ -279,6 +279,8 @@ impl RouterChannel {
         let mut acks = Vec::new();
         for (_, notice) in self.notices.since_mut(self.sendable) {
             let mut others = Frames::default();
+            // Otherwise, a `done` would release a CONNECT before the joins of its handlers.
+            others.push_text(r#"["uncommitted"]"#);
             for frame in
                 parse_message(&notice.text, take(&mut notice.attachments)).into_iter().flatten()
             {

@@ -42,6 +42,8 @@ pub(crate) struct RoutedSocket {
     pub(super) has_stale_rooms: bool,
     /// Whether an [`Item::Session`] is queued and not yet sent.
     pub(super) has_stale_session: bool,
+    /// The worker whose `done` for an [`Item::Admitted`] must release the CONNECT.
+    pub(super) admitted_by: Option<WorkerId>,
     pub(super) last_events: LastEvents,
     pub(super) acks: PendingAcks,
     pub(super) crashes: CrashCounts,
@@ -134,6 +136,7 @@ impl SocketTable {
             progress: SocketProgress::new(phase),
             has_stale_rooms: false,
             has_stale_session: false,
+            admitted_by: None,
             last_events: LastEvents::Kept,
             acks: PendingAcks::default(),
             crashes: CrashCounts::default(),

@@ -141,6 +141,9 @@ impl Router {
             {
                 self.actions.push(Action::PatchData(socket.without_slot(), base, patch))
             }
+            WorkerCommand::OfAgent(AgentCommand::Uncommitted) => {
+                self.fail_connects(id, ServerCause::SocketNotCommitted)
+            }
             WorkerCommand::OfAgent(command) => self.handle_loss_report(id, &command, facts),
             // The agent carries out all other commands.
             _ => {}
@@ -180,10 +183,11 @@ impl Router {
             WorkerReply::Admit => {
                 self.act(socket, SocketStep::HoldConnect);
                 self.act(socket, SocketStep::Admit);
-                // After asynchronous middleware, the `done` of `connect` has come already.
-                if !self.unconfirmed_connects(id).any(|it| it == socket) {
-                    self.push_to(id, Item::Admitted(socket));
+                // The `done` of `connect` may be older than the handlers, even if it arrives later.
+                if let Some(routed) = self.table.socket_mut(socket) {
+                    routed.admitted_by = Some(id);
                 }
+                self.push_to(id, Item::Admitted(socket));
                 self.announce_held(socket, facts);
             }
             WorkerReply::Data(text) => self.actions.push(Action::SetData(socket, Some(text))),
@@ -352,7 +356,10 @@ impl Router {
     fn finish_oldest(&mut self, worker: WorkerId) -> Option<()> {
         let (connection, item) = self.workers.get_mut(worker)?.queue.pop_done()?;
         if let Some(socket) = item.releases_connect_of() {
-            self.act(socket, SocketStep::ReleaseConnect);
+            let admitted_by = self.table.socket(socket).and_then(|it| it.admitted_by);
+            if admitted_by != Some(worker) || matches!(item, Item::Admitted(_)) {
+                self.act(socket, SocketStep::ReleaseConnect);
+            }
         }
         match item {
             Item::Event { socket, payload, ack, .. } if self.config.redeliver && ack != 0 => {
@@ -362,6 +369,7 @@ impl Router {
                 self.act(socket, step);
             }
             Item::Connected(socket) => self.table.socket_mut(socket)?.progress.handle_served(),
+            Item::Admitted(socket) => self.table.socket_mut(socket)?.admitted_by = None,
             Item::Disconnected(socket, _) => _ = self.remove_socket(socket),
             Item::Closed(_) => self.remove_connection(connection?),
             _ => {}
