@@ -276,7 +276,7 @@ class Worker:
             self._confirmations,
             self._note_emit,
         )
-        dispatcher.parts.write_early = self._uplink.write_at_once
+        dispatcher.parts.write_early = lambda: self._uplink.write_at_once(holds_done=dispatcher.reconnects)
         self._dispatcher = dispatcher
         self._namespaces.note_link(outbox)
         self._link_reports.note_link(node, self._nodes)

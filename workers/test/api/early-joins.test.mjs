@@ -46,7 +46,7 @@ async function startDistantCluster(t) {
 }
 
 /** Starts two processes of the application: workers of the first two nodes, or else servers with Redis. */
-async function startSite(t, kind, cluster, redis) {
+async function startSite(t, kind, cluster, redis, env) {
   const queues = [];
   const site = { cluster, emit: undefined };
   /** Passes a job to a process other than the one that has started it. */
@@ -71,7 +71,9 @@ async function startSite(t, kind, cluster, redis) {
   });
   const file = path(`test/apps/${kind === "Node.js" ? "early-joins.js" : "early_joins.py"}`);
   const own = redis ? { REDIS: redis.url } : { NODE_OPTIONS: `--require "${path("node/register.js")}"` };
-  const apps = [0, 1].map((at) => cluster.spawn(file, redis ? [] : [cluster.nodes[at]], { KIND: kind, JOBS, ...own }));
+  const apps = [0, 1].map((at) =>
+    cluster.spawn(file, redis ? [] : [cluster.nodes[at]], { KIND: kind, JOBS, ...own, ...env }),
+  );
   t.after(() => Promise.all(apps.map((app) => app.stop("SIGKILL"))));
   const ports = await Promise.all(apps.map((app) => app.until("a port", () => /^port (\d+)/m.exec(app.output))));
   await until("both queues", () => queues.length === 2);
@@ -170,6 +172,17 @@ test("workers", async (t) => {
         site.emit = site.emitInOtherProcess;
         return expectForEachJob(t, site, { change: "join", announces: true }, "news,end");
       });
+    });
+  }
+});
+
+test("with always_connect, Python's first join does not release the CONNECT before the second", async (t) => {
+  const cluster = await startCluster(t, 3, PUSH);
+  for (const kind of KINDS.slice(1)) {
+    await untilWorkers(cluster.nodes, 0);
+    await t.test(kind, async (t) => {
+      const site = await startSite(t, kind, cluster, undefined, { ALWAYS_CONNECT: "1" });
+      await checkConnects(t, site, site.emitByHttp);
     });
   }
 });

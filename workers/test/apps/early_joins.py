@@ -22,6 +22,7 @@ if os.environ.get("FLOTILLA_URL"):
 import socketio
 
 KIND, REDIS = os.environ["KIND"], os.environ.get("REDIS")
+OPTIONS = {"always_connect": "ALWAYS_CONNECT" in os.environ}
 jobs = socket.create_connection(("127.0.0.1", int(os.environ["JOBS"])))
 jobs.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
@@ -40,11 +41,16 @@ def finish_job(job: dict[str, Any]) -> None:
 async def run_asyncio() -> None:
     from aiohttp import web
 
-    sio = socketio.AsyncServer(client_manager=REDIS and socketio.AsyncRedisManager(REDIS), async_mode="aiohttp")
+    sio = socketio.AsyncServer(
+        client_manager=REDIS and socketio.AsyncRedisManager(REDIS), async_mode="aiohttp", **OPTIONS
+    )
 
     @sio.event
     async def connect(sid: str, _environ: object, auth: dict[str, Any] | None = None) -> None:
         if user := (auth or {}).get("user"):
+            if OPTIONS["always_connect"]:
+                await sio.enter_room(sid, "lobby")
+                time.sleep(0.02)  # noqa: ASYNC251
             await sio.enter_room(sid, user)
 
     @sio.event
@@ -71,11 +77,16 @@ async def run_asyncio() -> None:
 
 
 def run_blocking() -> None:
-    sio = socketio.Server(client_manager=REDIS and socketio.RedisManager(REDIS), async_mode=KIND)
+    sio = socketio.Server(client_manager=REDIS and socketio.RedisManager(REDIS), async_mode=KIND, **OPTIONS)
 
     @sio.event
     def connect(sid: str, _environ: object, auth: dict[str, Any] | None = None) -> None:
         if user := (auth or {}).get("user"):
+            if OPTIONS["always_connect"]:
+                sio.enter_room(sid, "lobby")
+                busy_until = time.monotonic() + 0.02
+                while time.monotonic() < busy_until:
+                    pass
             sio.enter_room(sid, user)
 
     @sio.event

@@ -172,7 +172,7 @@ test("a full worker keeps the connection whose handshake it has checked", async 
   await client.first("connect", "/");
 });
 
-test("a socket that is closed before its connection handlers does not recover", async (t) => {
+test("a client whose worker is lost before its connection handlers starts over, without having seen connect", async (t) => {
   const cluster = await startCluster(t, 1, { "recovery.max_age": "1m" });
   const [node] = cluster.nodes;
   const keeper = await rawWorker(t, cluster, node, { allow_request: true });
@@ -185,12 +185,12 @@ test("a socket that is closed before its connection handlers does not recover", 
     decide(null, Object.assign(request, { user: "ann", run: ++checks }).run > 1);
   const options = { allowRequest, connectionStateRecovery: { maxDisconnectionDuration: 60_000 } };
   const io = await serve(t, cluster, { ...options, flotilla: { handover: "reconnect" } });
-  io.emit("with an offset");
   assert.equal(client.connected, false);
-  const served = next(io, "connection");
+  const [served, connected] = [next(io, "connection"), next(client, "connect").then(() => client.id)];
   keeper.ws.terminate();
-  const { recovered, request } = await served;
-  assert.deepEqual([recovered, request.user], [false, "ann"]);
+  const { id, request } = await served;
+  assert.deepEqual([await connected, request.user], [id, "ann"]);
+  assert.ok(!keeper.sockets.has(id));
 });
 
 test("a client from before the first worker is checked once for all its namespaces", async (t) => {

@@ -70,7 +70,7 @@ async function linkToSilentNode(t, admit, env) {
 test("an emit from a thread wakes the Python worker", async (t) => {
   // The worker's timers also wake its loop. In this mode, asyncio refuses an unsafe call from another thread.
   const { node } = await linkToSilentNode(t, () => true, { PYTHONASYNCIODEBUG: "1" });
-  const socket = ["connect", 1, 1, "id", "/", 0, {}, {}, [], {}];
+  const socket = ["connect", 1, 1, "id", "/", 0, {}, { remote: false }, [], {}];
   const link = await node.link({}, socket, ["event", 1, ["emit from a thread"], 0, 0]);
   assert.deepEqual((await link.take("send"))[2], ["from a thread"]);
 });

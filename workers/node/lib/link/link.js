@@ -458,6 +458,11 @@ class Link {
     if (this.#frames !== "" || this.#earlierParts.length > 0) this.#sendMessage();
   }
 
+  /** Whether the next `writeEarly` can flush, which also saves the `data` of the sockets. */
+  get mayFlushEarly() {
+    return !this.isImmediate && this.#handled > 0 && this.#earlyWrites < MAX_EARLY_WRITES;
+  }
+
   /**
    * Sends the frames so far, before the caller starts other I/O or blocks. Immediate effects stay with their `done`.
    * @param {boolean} isSeamless whether the frames may include immediate effects of earlier handlers

@@ -554,7 +554,7 @@ class Dispatcher {
   /** Sends a join or a leave immediately, so that it precedes an emit that the handler causes in another process. */
   writeRoomChange() {
     // A flush saves their `data`, which the running handler can still change through a kept reference.
-    const touched = this.#isSeamless && !this.link.isImmediate ? [...this.touched] : [];
+    const touched = this.#isSeamless && this.link.mayFlushEarly ? [...this.touched] : [];
     this.link.writeEarly(this.#isSeamless);
     for (const handle of touched) handle.touch();
   }

@@ -74,8 +74,11 @@ class Runner(Protocol):
     async def call(self, function: Callable[..., Any], *args: object) -> Any:
         """Calls code of the application."""
 
-    def write_early(self) -> None:
-        """Lets the effects so far leave before the calling handler blocks. No other handler starts because of it."""
+    def write_early(self, holds_done: bool) -> None:
+        """Lets the effects so far leave before the calling handler blocks. No other handler starts because of it.
+
+        With `holds_done`, the `done` of the calling handler does not leave with them.
+        """
 
     async def wait(self, outcome: Future[Any], seconds: float) -> None:
         """Waits for the node where python-socketio would not wait.
@@ -502,7 +505,7 @@ class Bridge:
                 writes_early = writes_early and socket.phase not in (Phase.ADMITTING, *GONE)
                 self._write_change(socket.ref.frame(kind, [name]), socket.outbox.write, namespace)
         if writes_early:
-            self.runner.write_early()
+            self._write_early()
 
     def _selection(self, kind: str, sid: object, namespace: str, session: Filter | None, last: object) -> Payload:
         """For a socket of another worker, or for those of a filter."""
@@ -526,7 +529,12 @@ class Bridge:
                     socket.send(("leave", names))
             frame = close_room_frame(namespace, names[0])
             self._write_change(frame, self.outbound.send, namespace)
-        self.runner.write_early()
+        self._write_early()
+
+    def _write_early(self) -> None:
+        """The `done` of a `connect` handler releases the client's CONNECT, so it must follow the later changes."""
+        caller = current.get()
+        self.runner.write_early(holds_done=caller is not None and caller.phase in CONNECTING)
 
     def _write_change(self, frame: Payload, write: Write, namespace: str) -> None:
         self._changed_namespace = namespace

@@ -400,13 +400,13 @@ class BlockingLink:
             if not self._is_writing:
                 self._write(self._writing, self._core.take_messages())
 
-    def write_at_once(self, with_pong: bool = False) -> None:
+    def write_at_once(self, with_pong: bool = False, holds_done: bool = False) -> None:
         if self._eio.async_mode == "threading":
             # The reader notices the failure, too.
             with contextlib.suppress(OSError, WebSocketException):
                 self._flush()
         elif not self._is_writing and not self._has_ended:
-            messages = () if self._writing.has_unsent else self._core.take_small_messages()
+            messages = () if self._writing.has_unsent else self._core.take_early_messages(holds_done)
             self._writing.send_at_once([part for message in messages for part in message], with_pong)
 
     def write_calls(self) -> None:

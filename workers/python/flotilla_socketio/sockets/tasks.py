@@ -89,9 +89,9 @@ class Tasks:
         own_job.set(RunningJob(key))
         await job()
 
-    def write_early(self) -> None:
+    def write_early(self, holds_done: bool) -> None:
         began = time.monotonic()
-        self._uplink.write_at_once()
+        self._uplink.write_at_once(holds_done)
         # Otherwise the next emit could suspend because of a join.
         self._runs.excuse(time.monotonic() - began)
 

@@ -55,7 +55,7 @@ class Link(Protocol):
     def report_progress(self) -> None:
         """Called between two handlers in greenlets."""
 
-    def write_at_once(self) -> None:
+    def write_at_once(self, *, holds_done: bool = False) -> None:
         """Writes the effects so far, and `done` for the jobs that have started."""
 
     def write_calls(self) -> None:
@@ -196,16 +196,16 @@ class Threads:
             if lane in self._active:
                 last = lane
 
-    def write_early(self) -> None:
+    def write_early(self, holds_done: bool) -> None:
         """The caller must not hold the lock of the sockets, which the link takes while it writes."""
         if self._has_greenlets:
             if self.link and threading.get_native_id() == self._native_id:
-                self.link.write_at_once()
+                self.link.write_at_once(holds_done=holds_done)
             return
         if link := self.link:
             link.write_calls()
         lane, thread = own_lane.get() or (None, None)
-        if lane and (progress := lane.progress) and lane.thread is thread:
+        if not holds_done and lane and (progress := lane.progress) and lane.thread is thread:
             progress.has_changed_rooms = True
         self._has_unwritten_change = True
         self._settled.set()

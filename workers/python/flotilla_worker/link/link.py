@@ -251,9 +251,9 @@ class Uplink:
         except RuntimeError:  # The caller is another thread.
             return 0
 
-    def write_at_once(self) -> None:
+    def write_at_once(self, holds_done: bool = False) -> None:
         if self._link:
-            self._link.write_at_once()
+            self._link.write_at_once(holds_done=holds_done)
 
     def _report_progress(self) -> None:
         if self._link and self._link.core.needs_report():
@@ -500,10 +500,10 @@ class Link:
                 # A dial needs many iterations of the loop, and each would wait for a turn. So it gets half of the time.
                 await asyncio.wait([self._search], timeout=self.core.turn_seconds)
 
-    def write_at_once(self, with_pong: bool = False) -> None:
+    def write_at_once(self, with_pong: bool = False, holds_done: bool = False) -> None:
         """Writes the effects so far, and `done` for the handlers that have started. No other task runs meanwhile."""
         if threading.get_ident() == self._thread and self._writing.is_ready:
-            self._writing.write_at_once(self.core.take_small_messages())
+            self._writing.write_at_once(self.core.take_early_messages(holds_done))
             if with_pong:
                 self._writing.send_pong()
 

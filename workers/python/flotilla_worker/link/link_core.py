@@ -365,6 +365,10 @@ class LinkCore:
         """For a caller that cannot wait for the network. A pile stays in the outbox, where senders notice it."""
         return () if self._outbox.is_full and not self.is_lingering else self.take_messages()
 
+    def take_early_messages(self, holds_done: bool) -> Iterable[Message]:
+        """With `holds_done`, no `done` leaves during a turn, because it could release the CONNECT of the caller."""
+        return self.take_calls() if holds_done and self._turn else self.take_small_messages()
+
     def take_calls(self) -> Iterable[Message]:
         """Like `take_small_messages`, for the thread of a handler. Without a `done`, no immediate effect may leave."""
         if not self._receiver.reconnects or self._outbox.is_full:
