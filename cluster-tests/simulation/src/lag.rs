@@ -162,10 +162,10 @@ impl Trial {
         for burst in 1..=BURSTS {
             let target = if burst < BURSTS { &main } else { &other };
             for _ in 0..BURST_PACKETS {
-                target().direct().emit(&number().to_string(), &padding);
+                target().direct().emit(number().to_string(), &padding);
             }
             if burst < BURSTS {
-                main().emit(&number().to_string(), ()).await.expect("there is a quorum");
+                main().emit(number().to_string(), ()).await.expect("there is a quorum");
                 sleep_until(start + BURST_INTERVAL * burst as u32).await;
             }
         }
