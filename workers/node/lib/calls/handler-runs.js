@@ -7,7 +7,7 @@ const { AsyncLocalStorage } = require("node:async_hooks");
 /** A repeated handler remembers this many dropped calls, in case it goes on to disconnect a socket. */
 const MAX_WITHHELD = 16;
 
-/** @typedef {Parameters<import("./outbound").Outbound["send"]>} Call */
+/** @typedef {[frame: string, attachments: readonly Buffer[], kind: number, socket?: import("./outbound").SocketRef]} Call */
 
 /** @type {(frame: string) => string} */
 const nameOf = (frame) => (frame.startsWith('["where"') ? JSON.parse(frame)[2] : frame.slice(2, frame.indexOf('"', 2)));

@@ -7,11 +7,12 @@
  * @typedef {{ check?: "optional" | "required" | null, recovery?: boolean, claim?: string | null }} Login
  * @typedef {Record<string, any>} Json
  *
- * @typedef {["event", s: number, args: unknown[], k: number, ack: number] | ["connected" | "admitted", s: number]
+ * @typedef {["event", s: number, args: unknown[], k: number, ack: number] | ["connected", s: number]
  *   | ["disconnected", s: number, reason: string] | ["error", s: number, message: string]
  *   | ["room", s: number, room: string, joined: boolean] | ["rooms", s: number, rooms: string[]] | ["session", s: number, Json]
  *   | ["outbox", s: number, mark: number, packets: number, bytes: number, open: boolean]} SocketFrame
- * @typedef {SocketFrame | ["welcome", Welcome] | ["lease", ms: number, active: boolean | null, epoch?: number | null, tenure?: string, witnesses?: number]
+ * @typedef {SocketFrame | ["welcome", Welcome] | ["admitted", s: number]
+ *   | ["lease", ms: number, active: boolean | null, epoch?: number | null, tenure?: string, witnesses?: number]
  *   | ["confirmed", question: number] | ["settled", sequence: number]
  *   | ["connect", s: number, c: number, id: string, ns: string, stage: number, auth: Json | null, import("../sockets/engine").ConnectionDetails, rooms: string[], data: Json, session: Json, Login?]
  *   | ["workers", count: number] | ["request", q: number, request: any] | ["namespace", q: number, name: string, auth: unknown]
