@@ -27,7 +27,12 @@ const TASK_RUNNERS: &[&str] = &[
     "task",
     "manage",
     "django-admin",
+    "ace",
+    "react-scripts",
 ];
+
+/// The options of task runners whose value is the next word.
+const OPTIONS_WITH_VALUE: [&str; 5] = ["-w", "--workspace", "--filter", "--prefix", "-C"];
 
 /// Whether the command names a test runner, or a task `test` of a task runner.
 pub(super) fn runs_tests(command: &[OsString]) -> bool {
@@ -38,13 +43,24 @@ pub(super) fn runs_tests(command: &[OsString]) -> bool {
 }
 
 fn is_test_task(words: &[&str]) -> bool {
-    let ([program, "run" | "run-script" | "task", task, ..]
-    | [program, "workspace", _, task, ..]
-    | [program, task, ..]) = words
-    else {
+    let [program, arguments @ ..] = words else {
         return false;
     };
-    TASK_RUNNERS.contains(&program_name(program)) && (*task == "test" || task.starts_with("test:"))
+    let program = program_name(program);
+    if !TASK_RUNNERS.contains(&program) {
+        return false;
+    }
+    let mut arguments = arguments.iter().copied();
+    while let Some(word) = arguments.next() {
+        // In pnpm, `-w` selects the root of the workspace and has no value.
+        let has_value = OPTIONS_WITH_VALUE.contains(&word) && (program, word) != ("pnpm", "-w");
+        if has_value || word == "workspace" {
+            arguments.next();
+        } else if !word.starts_with('-') && !matches!(word, "run" | "run-script" | "task") {
+            return word == "test" || word.starts_with("test:");
+        }
+    }
+    false
 }
 
 fn program_name(word: &str) -> &str {
@@ -78,6 +94,13 @@ mod tests {
             "npm test",
             "npm run test:e2e -- --bail",
             "yarn workspace api test",
+            "npm -w api test",
+            "npm --silent test",
+            "npm run --workspace=api test",
+            "pnpm --filter api test",
+            "pnpm -w test",
+            "node ace test",
+            "npx react-scripts test",
             "make test",
             "npx jest",
             "node_modules/.bin/vitest run",
@@ -100,6 +123,8 @@ mod tests {
             "node test.js",
             "node server.js test",
             "npm start test",
+            "npm --prefix test start",
+            "pnpm --filter test dev",
             "uvicorn test:app",
             "uv run gunicorn test:app",
             "uvicorn main:app --env-file test",
