@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { AsyncResource } from "node:async_hooks";
 import { after, test } from "node:test";
 import { Server } from "@flotilla/socket.io";
+import { Cause, end, stateOf } from "../../node/lib/sockets/life-cycle.js";
 import { ask, connect as connectClient } from "../lib/clients.mjs";
 import { Cluster, until, within } from "../lib/cluster.mjs";
 import { scriptedNode } from "../lib/scripted.mjs";
@@ -308,6 +309,23 @@ test("the writes count if the previous worker has died in the first run", async 
   const [, , finished] = await link.take("data");
   assert.deepEqual(writesIn(await (await takeOver(t, unfinished)).sync()), WRITES);
   assert.deepEqual(writesIn(await (await takeOver(t, finished)).sync()), []);
+});
+
+test("an interrupted first run keeps its writes only if the next worker will drop its own", async (t) => {
+  const { io, link, admit } = await start(t);
+  io.on("connection", () => new Promise(() => {}));
+  await admit(1);
+  await link.take("data");
+  await link.take("data");
+  await admit(2);
+  await link.take("data");
+  const { handles } = io.sockets.adapter;
+  const [slow, recent] = [handles.get("s1"), handles.get("s2")];
+  slow.worker.outbound.takesNames = true;
+  for (const handle of [slow, recent]) end(handle, Cause.HANDED_OVER);
+  const states = (handle) => ["join", "session", "emit"].map((effect) => stateOf(handle, effect));
+  assert.deepEqual(states(slow), ["away", "away", "ended"]);
+  assert.deepEqual(states(recent), ["ended", "ended", "ended"]);
 });
 
 const cluster = new Cluster();

@@ -54,6 +54,8 @@ class SocketHandle {
   reachableUntil = 0;
   /** Whether a handover has interrupted its `connection` handlers, which the next worker runs again. */
   wasInterrupted = false;
+  /** Whether the note `isConnecting` was removed before the end. The next worker then drops the writes of its run. */
+  hasClearedNote = false;
   /** The async `connection` or `disconnect` handlers that have not returned. */
   runningPhaseHandlers = 0;
   eventsInMiddleware = 0;

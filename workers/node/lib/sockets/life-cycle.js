@@ -89,7 +89,9 @@ function stateOf(handle, effect) {
   const isReachable = worker.outbound.takesNames
     ? performance.now() < handle.reachableUntil
     : effect !== "disconnect" && handle.successor;
-  const isDuplicate = handle.wasInterrupted && effect !== "leave" && effect !== "disconnect";
+  // The second run of a slow handler repeats its emits, but not its writes.
+  const isOnlyWrite = handle.hasClearedNote && (effect === "join" || effect === "session");
+  const isDuplicate = handle.wasInterrupted && !isOnlyWrite && effect !== "leave" && effect !== "disconnect";
   if ((!isReachable || isDuplicate) && !handle.isLingering) return "ended";
   // With the placement "single", the role says whether the key has moved.
   if (hasLostKey && dispatcher.placement !== "single") return "key moved";

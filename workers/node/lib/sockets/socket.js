@@ -252,6 +252,7 @@ async function followHandlers(handle) {
     if (isNoted) handle.addNotes({ isConnecting: true });
     await handlers;
     if (isNoted) handle.addNotes({ isConnecting: undefined });
+    handle.hasClearedNote = isNoted && !handle.hasEnded;
   }
   if (handle.origin === Origin.NEW) return;
   // The verdict asks for the client's events. Many applications look something up before they call `socket.on`.
