@@ -288,10 +288,9 @@ class Nodes:
         """After a stop without a handover, the worker dials each node once. Earlier responses may be old or missing."""
         return list(self._urls) if self.takeover.needs_witnesses else []
 
-    def note_response(self, url: str, error: BaseException | None) -> None:
-        """`error` is `None` if the node accepts workers."""
+    def note_response(self, url: str, error: BaseException) -> None:
         tenure = error.response.headers.get("flotilla-tenure") if isinstance(error, InvalidStatus) else None
-        self.takeover.last_tenure.note_failed_dial(url, error is not None and is_refused(error), tenure)
+        self.takeover.last_tenure.note_failed_dial(url, is_refused(error), tenure)
 
     def failed(self, error: BaseException) -> float:
         """Returns the seconds until the next attempt. Raises if all nodes refuse the worker before its first link."""

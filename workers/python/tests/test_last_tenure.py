@@ -35,6 +35,19 @@ def test_worker_without_a_standby_saves_until_it_learns_of_a_successor():
     assert not relinked.may_save
 
 
+def test_healthy_node_can_report_a_successor_but_is_not_a_witness():
+    tenure = lost_link(2)
+    for url in "ab":
+        tenure.note_accepted_dial(url, "4.77")
+    assert not tenure.may_save
+
+    alone = lost_link(1)
+    alone.note_accepted_dial("a", "4.77")
+    assert alone.may_save
+    alone.note_accepted_dial("a", "5.88")
+    assert not alone.may_save
+
+
 def test_after_a_lease_has_run_out_only_one_that_follows_the_last_confirmation_counts():
     lease = Lease()
     lease.note_node(can_confirm=True)

@@ -39,6 +39,18 @@ test("a worker without a standby saves until it learns of a successor", () => {
   assert.equal(relinked.maySave, false);
 });
 
+test("a healthy node can report a successor, but is not a witness", () => {
+  const tenure = lostLink(2);
+  for (const url of ["a", "b"]) tenure.noteFailedDial(url, { status: 101, tenure: "4.77" });
+  assert.equal(tenure.maySave, false);
+
+  const alone = lostLink(1);
+  alone.noteFailedDial("a", { status: 101, tenure: "4.77" });
+  assert.equal(alone.maySave, true);
+  alone.noteFailedDial("a", { status: 101, tenure: "5.88" });
+  assert.equal(alone.maySave, false);
+});
+
 test("after a lease has run out, only one that follows the node's confirmation counts", (t) => {
   const questions = [];
   const lease = new Lease(assert.fail, (question) => questions.push(question));

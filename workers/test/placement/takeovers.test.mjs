@@ -256,6 +256,21 @@ describe("a standby", { concurrency: 2 }, () => {
       assert.deepEqual(stored(), [1, 2], paused.output);
     });
 
+    test(`${name}: a paused worker learns of its successor from a healthy node`, async (t) => {
+      const { cluster, start, stored, add } = await startSite(t, program);
+      const paused = start();
+      await add(1);
+      paused.signalGroup("SIGSTOP");
+      // The node closes the link before the successor starts, so no frame tells the paused worker of it.
+      await untilWorkers(cluster.nodes, 0);
+      start();
+      await add(2);
+      paused.signalGroup("SIGTERM");
+      paused.signalGroup("SIGCONT");
+      await within("the exit", paused.ended, () => paused.output);
+      assert.deepEqual(stored(), [1, 2], paused.output);
+    });
+
     test(`${name}: starts once after a crash, and waits for a slow exit only until the timeout`, async (t) => {
       const { cluster, start, add } = await startSite(t, program, { "gateway.save_timeout": "1s" });
       const [node] = cluster.nodes;

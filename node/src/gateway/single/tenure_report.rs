@@ -1,4 +1,4 @@
-//! Tells workers which tenure is the latest, in leases and in refusals of new links.
+//! Tells workers which tenure is the latest, in leases and in responses to new links.
 //!
 //! An active worker that is stopped without a link must not save if another one has served since.
 //! It may save if so many nodes are down, or still show its tenure, that the others lack a quorum.
@@ -6,7 +6,7 @@
 use crate::gateway::Gateway;
 use crate::state::Tenure;
 
-/// The header of a response with the status 503 that names the latest tenure which the node knows.
+/// Names the latest tenure that the node knows, in responses with the status 101 or 503.
 pub(crate) const TENURE_HEADER: &str = "flotilla-tenure";
 
 impl Gateway {

@@ -101,7 +101,7 @@ class Dialer {
  * Dials one node without linking to it.
  * @param {URL} url
  * @param {import("../options").Options} options
- * @returns {Promise<import("./websocket").Failure>} `NOT_NEEDED` if the node accepts workers
+ * @returns {Promise<import("./websocket").Failure>} with the status 101 if the node accepts workers
  */
 function probe(url, { key, tls }) {
   return new Promise((resolve) => {
@@ -111,7 +111,7 @@ function probe(url, { key, tls }) {
       { authorization: `Bearer ${key}`, tls },
       {
         ...NO_LISTENER,
-        open: () => ws.fail(NOT_NEEDED),
+        open: () => ws.fail({ ...NOT_NEEDED, status: 101, tenure: ws.tenure }),
         close: (failure) => {
           clearTimeout(timer);
           resolve(failure);

@@ -16,7 +16,7 @@ const { FrameReader, FrameWriter, Opcode } = require("./websocket-frames");
  * @property {string} reason
  * @property {number} [status] that of HTTP, or a close code
  * @property {boolean} [isRefused] whether nothing listens at the address
- * @property {string} [tenure] the header `Flotilla-Tenure` of a node's refusal
+ * @property {string} [tenure] the header `Flotilla-Tenure` of a node's response
  *
  * @typedef {object} Listener
  * @property {() => void} open
@@ -64,6 +64,8 @@ class WebSocketClient {
     validateHeaderValue("authorization", options.authorization);
     /** @type {Listener} the owner of the connection may replace it */
     this.listener = listener;
+    /** @type {string | undefined} the header `Flotilla-Tenure`, once the connection is open */
+    this.tenure = undefined;
     const isSecure = url.protocol === "wss:";
     const host = url.hostname.replace(/^\[|\]$/g, "");
     const buffer = Buffer.allocUnsafe(READ_BYTES);
@@ -176,6 +178,7 @@ class WebSocketClient {
       return this.fail({ reason: "its answer has a wrong Sec-WebSocket-Accept" });
     this.#response = undefined;
     this.#state = "open";
+    this.tenure = tenure;
     this.listener.open();
     if (response.length === end + 4) return;
     // The owner may first replace the listener, after an `await`.

@@ -13,7 +13,7 @@ class LastTenure {
   /** @type {string | undefined} a node of 0.2.0 sends none */
   #token;
   #neededWitnesses = Infinity;
-  /** @type {Set<string>} the URLs of the nodes that are down, or know of no later tenure */
+  /** @type {Set<string>} the URLs of the nodes that are down, or refuse links and know of no later tenure */
   #witnesses = new Set();
   #workerCount = 1;
   #hadStandby = false;
@@ -35,14 +35,15 @@ class LastTenure {
 
   /**
    * @param {string} url of a node that has not opened a link
-   * @param {{ isRefused?: boolean, tenure?: string }} failure `tenure` is the latest one that the node knows
+   * @param {{ isRefused?: boolean, status?: number, tenure?: string }} failure `tenure` is the latest one that the node knows
    */
-  noteFailedDial(url, { isRefused, tenure }) {
+  noteFailedDial(url, { isRefused, status, tenure }) {
     if (tenure && this.#token) {
       const [latest, own] = [parseTenure(tenure), parseTenure(this.#token)];
       if (latest.number > own.number && latest.process !== own.process) this.isOwn = false;
     }
-    if (isRefused || tenure) this.#witnesses.add(url);
+    // A node that accepts workers can activate a standby at any moment, so it is not a witness.
+    if (isRefused || (tenure && status !== 101)) this.#witnesses.add(url);
     else this.#witnesses.delete(url);
   }
 

@@ -178,11 +178,12 @@ class BlockingUplink:
                 self.eio.sleep(nodes.failed(error))
         for url in nodes.urls_to_ask():
             try:
-                open_websocket(self.eio, url, nodes.headers, DIAL_WAIT).stream.socket.close()
+                websocket = open_websocket(self.eio, url, nodes.headers, DIAL_WAIT)
             except (OSError, WebSocketException) as error:
                 nodes.note_response(url, error)
             else:
-                nodes.note_response(url, None)
+                websocket.stream.socket.close()
+                nodes.takeover.last_tenure.note_accepted_dial(url, websocket.tenure)
 
 
 class BlockingLink:

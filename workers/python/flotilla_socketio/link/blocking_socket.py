@@ -10,6 +10,7 @@ from typing import Any
 from websockets.client import ClientProtocol
 from websockets.exceptions import ConnectionClosedError, WebSocketException
 from websockets.frames import Frame, Opcode
+from websockets.http11 import Response
 from websockets.protocol import State
 from websockets.uri import parse_uri
 
@@ -85,6 +86,8 @@ class BlockingWebSocket:
         self.stream = stream
         # Gets the frames of each read, or `None` after a timeout of the socket. Without it, a timeout is an error.
         self.on_read: Callable[[list[Frame] | None], None] | None = None
+        # The header `Flotilla-Tenure` of the node's response.
+        self.tenure: str | None = None
         self._frames = deque[Frame]()
         self._unsent = deque[memoryview]()
         self._protocol_lock, self._socket_lock = Lock(eio), Lock(eio)
@@ -149,6 +152,8 @@ class BlockingWebSocket:
             else:
                 self._protocol.receive_eof()
             events = self._protocol.events_received()
+        if events and isinstance(response := events[0], Response):
+            self.tenure = response.headers.get("flotilla-tenure")
         self._frames.extend(frames := [event for event in events if isinstance(event, Frame)])
         if self.on_read:
             self.on_read(frames)

@@ -116,11 +116,13 @@ class Dialled(NamedTuple):
 
 async def ask_for_tenure(nodes: Nodes, url: str) -> None:
     try:
-        (await open_websocket(url, nodes.headers, DIAL_WAIT)).transport.abort()
+        websocket = await open_websocket(url, nodes.headers, DIAL_WAIT)
     except (OSError, WebSocketException) as error:
         nodes.note_response(url, error)
     else:
-        nodes.note_response(url, None)
+        websocket.transport.abort()
+        tenure = websocket.response.headers.get("flotilla-tenure") if websocket.response else None
+        nodes.takeover.last_tenure.note_accepted_dial(url, tenure)
 
 
 async def dial(nodes: Nodes, url: str, ticket: str | None = None) -> Dialled:

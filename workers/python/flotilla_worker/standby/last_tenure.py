@@ -19,7 +19,7 @@ class LastTenure:
         # A node of 0.2.0 sends none.
         self._token: str | None = None
         self._needed_witnesses = math.inf
-        # The URLs of the nodes that are down, or know of no later tenure.
+        # The URLs of the nodes that are down, or refuse links and know of no later tenure.
         self._witnesses: set[str] = set()
         self._had_standby = False
 
@@ -36,15 +36,23 @@ class LastTenure:
 
     def note_failed_dial(self, url: str, is_refused: bool, tenure: str | None) -> None:
         """`tenure` is the latest one that the node knows."""
+        self._note_tenure(tenure)
+        if is_refused or tenure:
+            self._witnesses.add(url)
+        else:
+            self._witnesses.discard(url)
+
+    def note_accepted_dial(self, url: str, tenure: str | None) -> None:
+        """A node that accepts workers can activate a standby at any moment, so it is not a witness."""
+        self._note_tenure(tenure)
+        self._witnesses.discard(url)
+
+    def _note_tenure(self, tenure: str | None) -> None:
         if tenure and self._token:
             number, process = parse_tenure(tenure)
             own_number, own_process = parse_tenure(self._token)
             if number > own_number and process != own_process:
                 self.is_own = False
-        if is_refused or tenure:
-            self._witnesses.add(url)
-        else:
-            self._witnesses.discard(url)
 
     @property
     def may_save(self) -> bool:

@@ -223,6 +223,10 @@ impl Callback for &mut WorkerHandshake {
             Ok(permit) => {
                 self.permit = Some(permit);
                 self.upgraded_at = Instant::now();
+                let mut response = response;
+                if let Ok(tenure) = self.gateway.latest_tenure().parse() {
+                    response.headers_mut().insert(TENURE_HEADER, tenure);
+                }
                 Ok(response)
             }
             Err((status, reason)) => {
