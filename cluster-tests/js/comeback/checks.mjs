@@ -40,6 +40,24 @@ function copiesOf(tries) {
   return tries.length + tries.filter(mayRepeat).length;
 }
 
+/**
+ * Whether a worker's leave may have counted for this note, because the socket's node had not received the note yet.
+ * See "When a join counts" in docs/guarantees.md. The node certainly has the note once the socket has received a later one.
+ * A worker's leave never counts for that worker's own earlier emits.
+ */
+function mayFollowEarlyLeave(story, socket, call) {
+  const later = socket.received.find(({ note }) => story.notes.get(note)[0].at > call.confirmed);
+  return story.changes.some(
+    ({ name, room, connection, at, result }) =>
+      name === "leave" &&
+      room === call.room &&
+      connection?.socket === socket &&
+      at > call.confirmed &&
+      at < later.at &&
+      !(result?.worker && result.worker === call.result.worker),
+  );
+}
+
 /** What must never happen. @type {Rules} */
 export const ALWAYS = {
   *doubled(story) {
@@ -71,7 +89,8 @@ export const ALWAYS = {
   },
 
   /** A socket has no gap, also across recoveries. The rule `deaf` makes each one that lives get a further note. */
-  *lost(story, { handlers }) {
+  *lost(story, setup) {
+    const { handlers } = setup;
     for (const socket of socketsOf(story)) {
       const [got, decider] = [new Set(socket.received.map(({ note }) => note)), roomsOf(story, socket)];
       const end = Math.max(...[...got].map((note) => story.notes.get(note)[0].at));
@@ -79,7 +98,9 @@ export const ALWAYS = {
         // With the webhook's idempotency key, an ack can confirm the effect of an earlier try.
         const { at } = call.note && handlers === "webhook" ? story.notes.get(call.note)[0] : call;
         const isDue = call.note && !got.has(call.note) && at > socket.settled && call.confirmed < end;
-        if (isDue && decider(call.room, at, call.confirmed)?.isIn) yield [socket.tab.name, `lacks ${describe(call)}`, { call, socket }];
+        if (!isDue || !decider(call.room, at, call.confirmed)?.isIn) continue;
+        if (hasWorkers(setup) && mayFollowEarlyLeave(story, socket, call)) continue;
+        yield [socket.tab.name, `lacks ${describe(call)}`, { call, socket }];
       }
     }
   },

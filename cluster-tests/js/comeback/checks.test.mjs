@@ -241,6 +241,21 @@ test("ticks must keep their order, also after an unplanned loss of a link", () =
   assert.deepEqual([count([1, 2]), count([2, 1]), count([1, 1])], [0, 1, 1]);
 });
 
+test("a leave excuses an earlier note only if a worker may have applied it before the note reached its node", () => {
+  const countLost = (handlers, events) => check({ lost: RULES.lost }, read(eventsOf(events)), { ...SETUP, handlers }).length;
+  const leave = (room) => ask("leave", { room }, { worker: "w1" });
+  const overtaken = (first, room = "staff") => [first, emit(2), leave(room), got([2])];
+  const noteOf = (worker) => ask("emit", { note: 1, room: "staff" }, { worker });
+  const withLaterNote = (events) => [order("join", "doc"), emit(1, "doc"), emit(2), events];
+  assert.equal(countLost("node", overtaken(emit(1))), 0);
+  assert.equal(countLost("node", overtaken(noteOf("w2"))), 0);
+  assert.equal(countLost("node", overtaken(noteOf("w1"))), 1, "the worker's own emit");
+  assert.equal(countLost("node", overtaken(emit(1), "other")), 1, "another room");
+  assert.equal(countLost("webhook", overtaken(emit(1))), 1, "no worker");
+  assert.equal(countLost("node", withLaterNote([leave("doc"), got([2])])), 0);
+  assert.equal(countLost("node", withLaterNote([got([2]), leave("doc")])), 1, "the node had the note");
+});
+
 test("an offline tab is excused only while its upgrade is stuck", () => {
   for (const states of [[], [true], [true, false]]) {
     const story = read(eventsOf([event("disconnect"), states.map((isStuck) => event("stuckUpgrade", { isStuck }))]));
