@@ -38,7 +38,7 @@ pub(crate) use apply::effect::Recovered;
 pub(crate) use apply::effect::{CloseMotive, MissedDisconnect, ReconnectCall};
 pub(crate) use apply::effect::{Effect, Effects};
 pub(crate) use apply::socket_changes::RoomAction;
-pub(crate) use apply::socket_ends::{LoggedCause, LoggedEnd};
+pub(crate) use apply::socket_ends::{EndRecord, LoggedCause, LoggedEnd};
 pub use apply::{Applied, Verdict};
 pub(crate) use callers::Caller;
 pub(crate) use change::Login;

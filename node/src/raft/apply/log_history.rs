@@ -4,7 +4,7 @@
 //! own node. A node that restarts gets back those in the entries after its snapshot. An emit is
 //! recorded only by the node that has sent it. Both lists are bounded, and drop their oldest records.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::hash::BuildHasher as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use hashbrown::HashMap;
 use serde_json::Value;
 
 use super::view::SharedState;
-use crate::state::{Applied, Effect, LoggedEnd, Owner, Packet, State, Target};
+use crate::state::{Applied, Effect, EndRecord, LoggedEnd, Owner, Packet, State, Target};
 use crate::util::limits::shorten;
 use crate::util::lock::Lock as _;
 
@@ -53,17 +53,21 @@ trait Record {
     fn stamp_ms(&self) -> u64;
 }
 
-impl Record for LoggedEnd {
+impl Record for EndRecord {
     fn bytes(&self) -> usize {
+        let Self::Ended(end) = self else { return size_of::<Self>() };
         let user =
-            self.user.as_deref().map(|it| size_of::<Value>() + it.as_str().map_or(0, str::len));
+            end.user.as_deref().map(|it| size_of::<Value>() + it.as_str().map_or(0, str::len));
         // A room's name also has its reference counts on the heap.
-        let rooms = self.rooms().iter().map(|room| 2 * size_of::<Arc<str>>() + room.len());
+        let rooms = end.rooms().iter().map(|room| 2 * size_of::<Arc<str>>() + room.len());
         size_of::<Self>() + user.unwrap_or(0) + rooms.sum::<usize>()
     }
 
     fn stamp_ms(&self) -> u64 {
-        self.stamp_ms
+        match self {
+            Self::Ended(end) => end.stamp_ms,
+            Self::Reclaimed { stamp_ms, .. } => *stamp_ms,
+        }
     }
 }
 
@@ -138,7 +142,7 @@ impl<T: Record> RecentRecords<T> {
 /// All times are milliseconds since the Unix epoch, in the cluster's time.
 #[derive(Debug)]
 pub(crate) struct LogHistory {
-    ends: Mutex<RecentRecords<LoggedEnd>>,
+    ends: Mutex<RecentRecords<EndRecord>>,
     /// The time of the first entry after the start or the last installed snapshot. 0 until then.
     applied_since_ms: AtomicU64,
     /// When this node last heard from each incarnation that has ended. The newest comes first.
@@ -272,9 +276,22 @@ impl LogHistory {
         self.last_heard.locked().iter().find(|(lost, _)| *lost == owner).map(|(_, at_ms)| *at_ms)
     }
 
-    /// Visits the newest end first. Returns the time from which none is missing, if there is one.
-    pub(crate) fn visit_ends(&self, visitor: impl FnMut(&LoggedEnd)) -> Option<u64> {
-        let dropped_until_ms = RecentRecords::visit(&self.ends, visitor);
+    /// Visits the newest end first, and skips those that a reclaim has cancelled. Returns the time
+    /// from which none is missing, if there is one.
+    pub(crate) fn visit_ends(&self, mut visitor: impl FnMut(&LoggedEnd)) -> Option<u64> {
+        let mut reclaimed = BTreeSet::new();
+        let dropped_until_ms =
+            RecentRecords::visit(&self.ends, |record: &EndRecord| match record {
+                EndRecord::Reclaimed { socket, .. } => {
+                    reclaimed.insert(*socket);
+                }
+                EndRecord::Ended(end) => {
+                    let is_cancelled = reclaimed.remove(&end.id());
+                    if !is_cancelled {
+                        visitor(end);
+                    }
+                }
+            });
         let applied_since_ms = self.applied_since_ms.load(Ordering::Relaxed);
         (applied_since_ms > 0).then(|| applied_since_ms.max(dropped_until_ms))
     }
@@ -302,7 +319,10 @@ mod tests {
 
     use super::*;
     use crate::protocol::socketio::Payload;
-    use crate::state::{Change, NodeUp, Pid, Proposal, SessionId, SessionKeys, SocketId, SocketUp};
+    use crate::state::{
+        Change, LogPosition, NodeUp, Pid, Proposal, RecoveryTerms, SessionId, SessionKeys,
+        SocketClaim, SocketId, SocketUp,
+    };
 
     const SOCKET: [u8; 15] = [1; 15];
 
@@ -314,10 +334,13 @@ mod tests {
 
     impl Node {
         fn new() -> Self {
+            Self::with_recovery(None)
+        }
+
+        fn with_recovery(recovery: Option<RecoveryTerms>) -> Self {
             let state = State::default().with_session_keys(SessionKeys::new(["user"]));
             let node = Self { view: SharedState::new(state), history: LogHistory::default() };
-            let up = NodeUp { boot: 1, name: "n1".into(), address: "".into(), version: "".into() };
-            node.apply(1, vec![Change::NodeUp(Box::new(up))]);
+            node.register(1);
             let session = SessionId::from_bits(SOCKET);
             let up = SocketUp {
                 parent: 0,
@@ -327,7 +350,7 @@ mod tests {
                 session,
                 rooms: ["news".into()].into(),
                 keep_session_ms: 0,
-                recovery: None,
+                recovery,
             };
             let value = r#"{"user":"ann"}"#.into();
             let login = Change::SessionPut { session, expected: 0, salt: 0, value };
@@ -335,11 +358,28 @@ mod tests {
             node
         }
 
+        /// Begins a new incarnation, which ends the previous one.
+        fn register(&self, stamp_ms: u64) {
+            let up = NodeUp {
+                boot: stamp_ms,
+                name: "n1".into(),
+                address: "".into(),
+                version: "".into(),
+            };
+            let changes = vec![Change::NodeUp(Box::new(up))];
+            self.view.change(|state| {
+                let proposal =
+                    Proposal { node: 1, incarnation: 0, first_seq: 1, stamp_ms, changes };
+                state.apply(state.index() + 1, proposal, &mut Vec::new());
+                self.history.add_entry(state, stamp_ms);
+            });
+        }
+
         fn apply(&self, stamp_ms: u64, changes: Vec<Change>) {
             let mut applied = Vec::new();
             self.view.change(|state| {
-                let (incarnation, first_seq) =
-                    state.node(1).map_or((0, 1), |node| (node.incarnation, node.last_seq + 1));
+                let node = state.node(1).expect("the node has registered");
+                let (incarnation, first_seq) = (node.incarnation, node.last_seq + 1);
                 let proposal = Proposal { node: 1, incarnation, first_seq, stamp_ms, changes };
                 state.apply(state.index() + 1, proposal, &mut applied);
                 self.history.add_entry(state, stamp_ms);
@@ -410,6 +450,38 @@ mod tests {
         let dropped_until_ms = node.history.visit_emits(|it| times.push(it.last_ms));
         assert!((SEARCH_STEP..MAX_EMIT_BYTES / 2000).contains(&times.len()));
         assert_eq!(times, Vec::from_iter((dropped_until_ms + 1..=count).rev()));
+    }
+
+    #[test]
+    fn reclaim_cancels_only_the_end_that_the_loss_of_its_node_has_caused() {
+        let terms = RecoveryTerms { max_age_ms: 1000, max_bytes: 1 << 20 };
+        let node = Node::with_recovery(Some(terms));
+        let socket = SocketId::from_bits(SOCKET);
+        let claim = |renews| {
+            Change::SocketClaim(Box::new(SocketClaim {
+                socket,
+                pid: Pid::from_bits(SOCKET),
+                namespace: "/".into(),
+                offset: LogPosition::default(),
+                key: 7,
+                renews,
+            }))
+        };
+        let times_of_ends = || {
+            let mut times = Vec::new();
+            node.history.visit_ends(|end| times.push(end.stamp_ms));
+            times
+        };
+        node.register(10);
+        node.apply(11, vec![claim(false)]);
+        assert_eq!(times_of_ends(), [10], "a client that recovers has lost its connection");
+        node.register(20);
+        node.apply(21, vec![Change::DropEndedSockets { max_dropped: 1 }]);
+        assert_eq!(times_of_ends(), [20, 10]);
+        node.apply(22, vec![claim(true)]);
+        assert_eq!(times_of_ends(), [10]);
+        node.apply(30, vec![Change::SocketGone { socket, claim: 7 }]);
+        assert_eq!(times_of_ends(), [30, 10]);
     }
 
     #[test]

@@ -73,7 +73,9 @@ impl State {
         if data.is_some() {
             self.update_copy(&id, data.as_deref());
         }
-        if !is_reclaim && self.rights_of(claim.socket).is_some_and(<[_]>::is_empty) {
+        if is_reclaim {
+            self.note_reclaim(claim.socket, context.stamp_ms);
+        } else if self.rights_of(claim.socket).is_some_and(<[_]>::is_empty) {
             // No `Login` records the claim of a socket without a token.
             self.note_rights(&id, RightsEvent::Claim(&[]));
         }

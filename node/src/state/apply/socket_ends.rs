@@ -15,6 +15,18 @@ use crate::state::change::login::{MAX_USER_BYTES, USER_KEY};
 use crate::state::nodes::NodeStatus;
 use crate::state::sockets::SocketRow;
 
+/// What a log entry says about the end of a socket's connection.
+#[derive(Clone, Debug)]
+pub(crate) enum EndRecord {
+    Ended(LoggedEnd),
+    /// A node that was declared dead has reclaimed the socket. Its connection was open all along,
+    /// so this record cancels the socket's previous end.
+    Reclaimed {
+        socket: SocketId,
+        stamp_ms: u64,
+    },
+}
+
 /// A socket that has ended or was detached. Of its session, only the user is kept.
 #[derive(Clone, Debug)]
 pub(crate) struct LoggedEnd {
@@ -55,7 +67,7 @@ impl LoggedEnd {
 
 /// The ends in the last applied entry.
 #[derive(Clone, Debug, Default)]
-pub(in crate::state) struct EntryEnds(pub(super) Vec<LoggedEnd>);
+pub(in crate::state) struct EntryEnds(pub(super) Vec<EndRecord>);
 
 /// Two states are equal regardless of the entries that have led to them.
 impl PartialEq for EntryEnds {
@@ -65,7 +77,7 @@ impl PartialEq for EntryEnds {
 }
 
 impl State {
-    pub(crate) fn take_socket_ends(&mut self) -> Drain<'_, LoggedEnd> {
+    pub(crate) fn take_socket_ends(&mut self) -> Drain<'_, EndRecord> {
         self.entry_ends.0.drain(..)
     }
 
@@ -86,7 +98,11 @@ impl State {
         let user = user
             .filter(|it| it.is_number() || it.as_str().is_some_and(|it| it.len() <= MAX_USER_BYTES))
             .map(|user| Box::new(user.into_owned()));
-        self.entry_ends.0.push(LoggedEnd { id: *id, row, user, stamp_ms, cause });
+        self.entry_ends.0.push(EndRecord::Ended(LoggedEnd { id: *id, row, user, stamp_ms, cause }));
+    }
+
+    pub(super) fn note_reclaim(&mut self, socket: SocketId, stamp_ms: u64) {
+        self.entry_ends.0.push(EndRecord::Reclaimed { socket, stamp_ms });
     }
 
     /// Like [`note_end`](Self::note_end), for a socket that is about to be detached.

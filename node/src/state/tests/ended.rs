@@ -101,7 +101,8 @@ fn each_lost_connection_is_described_once_with_its_cause() {
         log.propose(node, put(number, 0, &format!(r#"{{"user":{number},"token":"private"}}"#)));
     }
     let take_ends = |log: &mut Log| {
-        let describe = |end: LoggedEnd| {
+        let describe = |record: EndRecord| {
+            let EndRecord::Ended(end) = record else { panic!("no socket was reclaimed") };
             assert!(end.rooms().iter().map(|room| &**room).eq(["a"]));
             (end.id(), end.user.and_then(|user| user.as_u64()), end.cause, end.stamp_ms)
         };
