@@ -190,6 +190,7 @@ async fn handle_batch(
     tickets: &mut RedeemedTickets,
     queues: &mut Queues,
 ) {
+    adapter.expire_early_changes();
     let markers = adapter.cluster.raft.awaited_markers();
     queues.packets.hold_arrived();
     let mut last_index = 0;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use imbl::OrdMap;
 
 use super::State;
-use super::change::calls::{CallerUp, Calls};
+use super::change::calls::{CallerLink, CallerUp, Calls};
 use super::change::outcome::Outcome;
 use super::change::{ChangeContext, Incarnation};
 
@@ -35,13 +35,18 @@ impl State {
         self.callers.get(&process).copied()
     }
 
+    /// Whether the worker's process has a later link.
+    pub(crate) fn is_link_replaced(&self, link: CallerLink) -> bool {
+        self.caller(link.process).is_some_and(|row| row.link > link.number)
+    }
+
     /// A stalled node can commit this change after the worker has given its link up.
     pub(super) fn caller_up(&mut self, context: ChangeContext, up: &CallerUp) -> Outcome {
         self.expire_callers(context.stamp_ms);
-        let known = self.caller(up.link.process);
-        if known.is_some_and(|row| row.link > up.link.number) {
+        if self.is_link_replaced(up.link) {
             return Outcome::LinkReplaced;
         }
+        let known = self.caller(up.link.process);
         let has_lost_keys = up.holder.is_some_and(|name| self.workers.has_lost_keys(name));
         let row = Caller {
             link: up.link.number,

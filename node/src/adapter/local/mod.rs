@@ -34,7 +34,7 @@ use crate::state::{
     TargetHash, room_hash,
 };
 use crate::util::lock::Lock as _;
-use early_changes::{EarlyChange, PacketOrigin};
+use early_changes::{EarlyChange, EarlyLinks, PacketOrigin};
 use ended_sockets::EndedSockets;
 use hashes::LocalHashes;
 use recipient::Recipient;
@@ -60,6 +60,7 @@ pub struct Local {
     hashes: Arc<LocalHashes>,
     /// The name of the namespace, and where its removed sockets are recorded.
     history: Option<(ByteString, Arc<EndedSockets>)>,
+    pub(super) early_links: EarlyLinks,
 }
 
 impl Local {
@@ -74,6 +75,7 @@ impl Local {
             keys: SessionKeys::default(),
             orphaned: AtomicUsize::new(0),
             history: None,
+            early_links: EarlyLinks::default(),
         }
     }
 
@@ -210,10 +212,11 @@ impl Local {
         rooms: &[ByteString],
         change: EarlyChange,
     ) -> Option<u64> {
+        let is_replaced = self.early_links.track(change.link);
         let mut shard = self.shard(id);
         let slot = *shard.slots.get(id).filter(|_| !rooms.is_empty())?;
         shard.change_rooms(id, rooms, |membership| membership.has_early_change = true);
-        Some(shard.early.begin(slot, rooms, change))
+        Some(shard.early.begin(slot, rooms, change, &is_replaced))
     }
 
     pub(super) fn end_early_change(&self, id: &SocketId, rooms: &[ByteString], change_id: u64) {

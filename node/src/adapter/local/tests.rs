@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::*;
 use crate::adapter::packets::outbox::{Outbox, OutboxLimits};
-use crate::state::{LogPosition, NO_CLAIM, SessionFilter};
+use crate::state::{CallerLink, LogPosition, NO_CLAIM, SessionFilter};
 
 fn recipient() -> Arc<Recipient> {
     let limits = OutboxLimits { max_bytes: 1024, max_packets: 16, ..OutboxLimits::default() };
@@ -471,6 +471,7 @@ fn parts_are_visited_in_order_and_each_sockets_last_one_is_marked() {
 
 const WORKER_NODE: u64 = 1;
 const OTHER_NODE: u64 = 2;
+const LINK: CallerLink = CallerLink { process: 7, number: 1 };
 
 /// The log indexes from 1 to 6 at which a packet of `sender` reaches any socket.
 fn reaching(local: &Local, target: &Target, sender: u64) -> Vec<u64> {
@@ -488,7 +489,7 @@ fn early_changes_count_in_their_order_for_the_entries_that_follow_their_calls() 
     let (local, socket, room) = (Local::new(1), recipient(), ["r".into()]);
     local.insert(socket.clone(), &[], None, |_| {});
     let begin = |action, after_index| {
-        let change = EarlyChange { action, after_index, exempt_sender: None };
+        let change = EarlyChange { action, after_index, exempt_sender: None, link: LINK };
         local.begin_early_change(&socket.id, &room, change).unwrap()
     };
     let (join, leave) = (begin(RoomAction::Join, 2), begin(RoomAction::Leave, 4));
@@ -505,10 +506,33 @@ fn early_changes_count_in_their_order_for_the_entries_that_follow_their_calls() 
 }
 
 #[test]
+fn early_changes_of_a_replaced_link_stop_counting_but_those_of_the_next_link_count() {
+    let (local, socket) = (Local::new(1), recipient());
+    local.insert(socket.clone(), &["left".into()], None, |_| {});
+    let begin = |room: &str, action, link| {
+        let change = EarlyChange { action, after_index: 4, exempt_sender: None, link };
+        local.begin_early_change(&socket.id, &[room.into()], change).unwrap()
+    };
+    let reached = || ["left", "joined"].map(|room| reaching(&local, &to(&[room]), OTHER_NODE));
+    begin("left", RoomAction::Leave, LINK);
+    begin("joined", RoomAction::Join, LINK);
+    local.early_links.mark_replaced(|_| false);
+    assert_eq!(reached(), [vec![1, 2, 3, 4], vec![5, 6]]);
+
+    local.early_links.mark_replaced(|link| link == LINK);
+    assert_eq!(reached(), [vec![1, 2, 3, 4, 5, 6], vec![]]);
+
+    begin("left", RoomAction::Leave, CallerLink { number: 2, ..LINK });
+    local.early_links.mark_replaced(|link| link == LINK);
+    assert_eq!(reached(), [vec![1, 2, 3, 4], vec![]]);
+}
+
+#[test]
 fn early_join_spares_the_emits_of_its_worker_and_ends_with_its_failure_or_its_socket() {
     let (local, socket, room) = (Local::new(1), recipient(), ["r".into()]);
     let exempt_sender = Some(WORKER_NODE);
-    let change = EarlyChange { action: RoomAction::Join, after_index: 5, exempt_sender };
+    let change =
+        EarlyChange { action: RoomAction::Join, after_index: 5, exempt_sender, link: LINK };
     local.insert(socket.clone(), &[], None, |_| {});
     let failed = local.begin_early_change(&socket.id, &room, change).unwrap();
     assert_eq!(reaching(&local, &to(&["r"]), OTHER_NODE), [6]);

@@ -12,7 +12,7 @@ use super::router_numbers::{ConnectionNumber, SocketNumber};
 use super::to_worker::AgentUpdate;
 use crate::adapter::EarlyChange;
 use crate::protocol::socketio::Payload;
-use crate::state::{AddressedNotice, Owner, RoomAction};
+use crate::state::{AddressedNotice, CallerLink, Owner, RoomAction};
 
 impl Notice {
     pub(crate) fn encode(&self) -> Payload {
@@ -75,6 +75,8 @@ fn content_to_wire(content: &NoticeContent) -> Content {
                 joins: change.action == RoomAction::Join,
                 after_index: change.after_index,
                 exempt_sender: change.exempt_sender,
+                process: change.link.process,
+                link: change.link.number,
             })
         }
         NoticeContent::EarlyRoomsEnd(number) => Content::EarlyRoomsEnd(number),
@@ -121,6 +123,7 @@ fn content_from_wire(content: Content) -> Option<NoticeContent> {
                 action: if early.joins { RoomAction::Join } else { RoomAction::Leave },
                 after_index: early.after_index,
                 exempt_sender: early.exempt_sender,
+                link: CallerLink { process: early.process, number: early.link },
             },
         },
         Content::EarlyRoomsEnd(number) => NoticeContent::EarlyRoomsEnd(number),
@@ -249,8 +252,9 @@ mod tests {
 
     #[test]
     fn notices_about_early_rooms_survive_their_form() {
+        let link = CallerLink { process: 7, number: 3 };
         let change =
-            EarlyChange { action: RoomAction::Leave, after_index: 9, exempt_sender: Some(0) };
+            EarlyChange { action: RoomAction::Leave, after_index: 9, exempt_sender: Some(0), link };
         let (socket, rooms) = (SocketNumber(1024), [ByteString::from("a")].into_iter().collect());
         let begin = NoticeContent::EarlyRooms { number: 4, socket, rooms, change };
         for content in [begin, NoticeContent::EarlyRoomsEnd(4)] {

@@ -282,12 +282,18 @@ impl PendingChanges {
         !self.parked.is_empty()
     }
 
+    /// Whether a replicated emit of the worker may be uncommitted. `order` omits the parked steps.
+    pub(crate) fn may_have_packet(&self) -> bool {
+        self.order.awaits_packet() || self.has_parked()
+    }
+
     /// Called when the quorum is back. All later frames then wait for the parked steps again.
     pub(crate) fn unpark(&mut self) {
         self.last_packet = None;
         for step in take(&mut self.parked) {
             self.steps.push_back(step);
             self.order.push();
+            self.order.note_packet(&[], self.order.last());
             [Mark::Action, Mark::RoomChange, Mark::BeforeDirect]
                 .into_iter()
                 .for_each(|it| self.order.mark(it));
@@ -356,6 +362,21 @@ mod tests {
             pending.poll_next(context),
             Poll::Ready((PendingStep::Volatile, StepOutcome::Done))
         ));
+    }
+
+    #[test]
+    fn emit_counts_as_uncommitted_while_it_waits_for_the_quorum_and_after_that() {
+        let context = &mut Context::from_waker(Waker::noop());
+        let (mut pending, (waiter, receipt)) = (PendingChanges::default(), Receipt::pending());
+        pending.order.note_packet(&[], 1);
+        pending.push_action(receipt.into(), PendingStep::Action, None);
+        pending.park(&mut WaitingCalls::default());
+        while pending.poll_next(context).is_ready() {}
+        assert!(pending.may_have_packet());
+        pending.unpark();
+        assert!(pending.may_have_packet());
+        waiter.resolve(Ok(crate::state::Outcome::Applied));
+        assert!(pending.poll_next(context).is_ready() && !pending.may_have_packet());
     }
 
     #[test]

@@ -110,7 +110,8 @@ impl Link {
 
     /// Whether the state skips the changes of this link.
     pub(crate) fn is_replaced(&self) -> bool {
-        self.caller().zip(self.session.link).is_some_and(|(row, link)| row.link > link.number)
+        let raft = self.cluster.raft();
+        self.session.link.is_some_and(|link| raft.read_state(|state| state.is_link_replaced(link)))
     }
 
     /// Includes the calls that wait for a lost quorum.

@@ -37,10 +37,12 @@ impl Channels {
         if !proposed.is_pending() || socket.namespace.is_direct() {
             return proposed;
         }
+        let Some(caller_link) = link.session.link else { return proposed };
         let change = EarlyChange {
             action: if joins { RoomAction::Join } else { RoomAction::Leave },
             after_index: raft.received_index(),
-            exempt_sender: link.pending.order.awaits_packet().then(|| raft.node_id()),
+            exempt_sender: link.pending.may_have_packet().then(|| raft.node_id()),
+            link: caller_link,
         };
         if number.slot() == self.routers.own_slot() {
             let early = adapter.count_early(socket.id, rooms, change);
