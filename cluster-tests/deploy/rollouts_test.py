@@ -476,4 +476,4 @@ class Rollouts(unittest.TestCase):
     def test_api_server_accepts_all_values(self):
         self.upgrade(EVERYTHING)
         # The controllers can create only pods that the security level of the namespace allows.
-        until("all pods", lambda: len(plane.call("GET", f"{self.kubelet.path}/pods").json()["items"]) == 5)
+        until("all pods", lambda: len(plane.call("GET", f"{self.kubelet.path}/pods").json()["items"]) == 6)
