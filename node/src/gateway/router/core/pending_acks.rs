@@ -21,6 +21,8 @@ const CRASH_WINDOW: Duration = Duration::from_secs(300);
 pub(super) struct PendingAcks {
     events: VecDeque<PendingAck>,
     bytes: usize,
+    /// Whether an event was removed although its client has no ack.
+    is_incomplete: bool,
 }
 
 struct PendingAck {
@@ -38,6 +40,7 @@ impl PendingAcks {
     /// Returns whether this is the only missing ack.
     pub(super) fn add(&mut self, ack: u64, read_at: Instant) -> bool {
         if self.events.len() == MAX_EVENTS {
+            self.is_incomplete = true;
             self.remove_at(0);
         }
         let event = PendingAck { ack, read_at, kept: None, crashes: 0, given_at: read_at };
@@ -54,6 +57,16 @@ impl PendingAcks {
         self.remove_at(self.events.iter().position(|event| event.ack == ack)?)
     }
 
+    /// Whether the client already has this ack.
+    pub(super) fn is_answered(&self, ack: u64) -> bool {
+        !self.is_incomplete && self.events.iter().all(|event| event.ack != ack)
+    }
+
+    /// Notes that an event gets no ack from its present worker. The next worker may still send one.
+    pub(super) fn note_withheld(&mut self) {
+        self.is_incomplete = true;
+    }
+
     /// Keeps a handled event, unless it is answered already.
     pub(super) fn keep(&mut self, ack: u64, payload: Payload, max_bytes: usize) {
         let mut events = self.events.iter_mut();
@@ -63,6 +76,7 @@ impl PendingAcks {
         self.bytes += payload_bytes(&payload);
         event.kept = Some(payload);
         while self.bytes > max_bytes {
+            self.is_incomplete = true;
             self.remove_at(0);
         }
     }

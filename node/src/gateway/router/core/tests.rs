@@ -301,6 +301,20 @@ fn client_counts_as_waiting_until_its_last_ack_is_queued() {
 }
 
 #[test]
+fn event_gets_one_ack_even_if_an_earlier_one_was_withheld_or_it_arrives_twice() {
+    for (is_withheld, copies) in [(false, 2), (true, 1)] {
+        let (mut test, _, socket) = Test::serving(Abilities::default());
+        test.event(socket, "a");
+        if is_withheld {
+            test.router.withhold_ack(socket, 1);
+        }
+        (0..copies).for_each(|_| test.router.send_ack(socket, 1, Payload::default()));
+        let is_ack = |it: &&Action| matches!(it, Action::Socket(_, SocketStep::SendAck(..)));
+        assert_eq!(test.router.actions.iter().filter(is_ack).count(), 1);
+    }
+}
+
+#[test]
 fn recovered_socket_inherits_the_events_that_no_worker_has_got() {
     let (mut test, worker, old) = Test::serving(Abilities::default());
     test.crash(worker);

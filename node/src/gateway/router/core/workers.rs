@@ -279,9 +279,14 @@ impl Router {
         let failed_until = self.has_failures.then(failed_until).flatten();
         let id = ack.checked_sub(1).filter(|_| ack != UNWANTED_ACK);
         let Some((routed, id)) = self.table.socket_mut(socket).zip(id) else { return };
+        // After a lost quorum, an ack can come both through the log and directly.
+        if routed.acks.is_answered(ack) {
+            return;
+        }
         let read_at = routed.acks.remove(ack);
         let was_last = read_at.is_some() && routed.acks.is_empty();
         if read_at.is_some() && read_at <= failed_until {
+            routed.acks.note_withheld();
             ACKS_WITHHELD.add(1);
         } else {
             self.act(socket, SocketStep::SendAck(id, payload));
@@ -296,6 +301,7 @@ impl Router {
     pub(crate) fn withhold_ack(&mut self, socket: SocketNumber, ack: u64) {
         ACKS_WITHHELD.add(1);
         let Some(routed) = self.table.socket_mut(socket) else { return };
+        routed.acks.note_withheld();
         if routed.acks.remove(ack).is_some() && routed.acks.is_empty() {
             self.act(socket, SocketStep::ExpectAcks(false));
         }
