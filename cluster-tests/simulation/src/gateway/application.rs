@@ -397,7 +397,15 @@ impl<'a> Application<'a> {
             9 => (0, json!([["server_emit", "/", ["hello"], self.ask("server_emit")]])),
             10 => (0, json!([["sockets_join", namespace, [], [], [], self.ask("barrier")]])),
             11 => (0, json!([["dropped", socket, "rejected", "act", null], ["backlog", 0, 0, 0]])),
-            12 => (0, json!([["namespaces", ["/", SIDE]], ["data_unsaved", socket]])),
+            12 => (
+                0,
+                json!([
+                    ["namespaces", ["/", SIDE]],
+                    ["handlers"],
+                    ["confirm", 1],
+                    ["data_unsaved", socket]
+                ]),
+            ),
             _ => (0, json!([["send", socket, ["question"], 0, 0, self.ask("send"), 0]])),
         };
         let closes = random::number().is_multiple_of(2);
