@@ -18,7 +18,8 @@ import { until } from "../lib/until.mjs";
 const path = (relative) => fileURLToPath(new URL(`../../../${relative}`, import.meta.url));
 const PROGRAMS = process.env.PROGRAMS ?? path("target/programs");
 const IS_SCREENSHOT = process.env.UPDATE_SCREENSHOT === "1";
-const WITH_CLIENT = ["--client-dir", path("node/web/node_modules/socket.io-client/dist")];
+const CLIENT_DIR = path("node/web/node_modules/socket.io-client/dist");
+const WITH_CLIENT = ["--client-dir", CLIENT_DIR];
 
 /** A first port for the runner: it takes three ports there, 1000, 2000 and 4000 above. Other suites use 20,000 and up. */
 async function firstPort() {
@@ -269,7 +270,8 @@ describe("the demo", () => {
   test("under flotilla dev, a page that changes its room gets only the new room's messages", async (t) => {
     const cwd = mkdtempSync(join(tmpdir(), "flotilla-demo-"));
     const ports = ["listen", "admin", "push", "gateway"].flatMap((port) => ["--set", `${port}.address=127.0.0.1:0`]);
-    const dev = new Process(join(PROGRAMS, "flotilla"), ["dev", "--apps", "relay", ...ports], {}, { cwd });
+    const flags = ["--apps", "relay", "--set", `socketio.client_dir=${CLIENT_DIR}`, ...ports];
+    const dev = new Process(join(PROGRAMS, "flotilla"), ["dev", ...flags], {}, { cwd });
     t.after(() => dev.stop("SIGKILL").then(() => rmSync(cwd, { recursive: true })));
     await dev.until("the start", () => dev.output.includes("ready for development"));
     const url = `http://${JSON.parse(readFileSync(join(cwd, ".flotilla/addresses.json"), "utf8")).listen}`;
