@@ -1,6 +1,6 @@
 # The node as a container image, with the client library for browsers in it. From the root of the checkout:
 #   docker build --file deploy/Dockerfile --tag flotilla .
-# docs/kubernetes.md says how to run the image, and how to put your own application into it.
+# docs/operations/docker-and-kubernetes.md says how to run the image, and how to put your own application into it.
 
 FROM node:26-trixie-slim AS client
 WORKDIR /client

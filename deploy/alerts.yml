@@ -1,4 +1,4 @@
-# Alert rules for Prometheus: add this file to `rule_files`. docs/runbook.md says what to do for each alert.
+# Alert rules for Prometheus: add this file to `rule_files`. docs/operations/runbook.md says what to do for each alert.
 #
 # Nodes with the same labels `cluster`, `namespace` and `job` count as one cluster. Only `job` must be set. The rules find
 # every cluster that has answered within the last day. The job `flotilla` is expected even if it has never answered: if
@@ -19,7 +19,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} does not answer. If another of three nodes fails, the cluster has no quorum"
-          runbook: docs/runbook.md#flotillanodedown
+          runbook: docs/operations/runbook.md#flotillanodedown
       - alert: FlotillaNoNodes
         # Discovery drops a pod that is deleted or has no address. All its series end, including `up`.
         expr: |
@@ -32,7 +32,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "no node of the cluster answers, or Prometheus finds none"
-          runbook: docs/runbook.md#flotillanonodes
+          runbook: docs/operations/runbook.md#flotillanonodes
       - alert: FlotillaVoterDown
         # Without a leader, `min` counts: a node that is cut off sees all others as down. A node that has not joined knows no voters.
         expr: |
@@ -45,7 +45,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "voters that are down: {{ $value }}. Start them, because further failures can cost the quorum"
-          runbook: docs/runbook.md#flotillavoterdown
+          runbook: docs/operations/runbook.md#flotillavoterdown
       - alert: FlotillaNodeExcluded
         # Counts the nodes that answer, because the cluster forgets a silent learner. FlotillaVoterDown covers the voters.
         expr: |
@@ -58,7 +58,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "nodes that run, but are no live members: {{ $value }}. Check their disks and their links to the leader"
-          runbook: docs/runbook.md#flotillanodeexcluded
+          runbook: docs/operations/runbook.md#flotillanodeexcluded
       - alert: FlotillaOutOfService
         # Without a leader, the surviving nodes can be out of service too. They are not the cause, and FlotillaNoLeader fires.
         expr: flotilla_out_of_service == 1 and on (cluster, namespace, job) flotilla_raft_is_leader == 1
@@ -66,21 +66,21 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} serves no clients because of a fault. Its /readyz names the cause"
-          runbook: docs/runbook.md#flotillaoutofservice
+          runbook: docs/operations/runbook.md#flotillaoutofservice
       - alert: FlotillaDiskHangs
         expr: flotilla_raft_open_sync_seconds > 10
         for: 30s
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} has waited {{ $value | humanizeDuration }} for its disk"
-          runbook: docs/runbook.md#flotilladiskhangs
+          runbook: docs/operations/runbook.md#flotilladiskhangs
       - alert: FlotillaCrashLoop
         # Three restarts can be planned: a change of keys takes three rollouts.
         expr: changes(process_start_time_seconds[15m]) > 3 and last_over_time(flotilla_raft_is_leader[15m])
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} has restarted {{ $value }} times in 15 minutes"
-          runbook: docs/runbook.md#flotillacrashloop
+          runbook: docs/operations/runbook.md#flotillacrashloop
       - alert: FlotillaNoLeader
         # A leader with an old term still counts if more nodes answer than it has members: it leads a second cluster.
         expr: |
@@ -95,14 +95,14 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "no leader, or more than one node reports to lead. Joins, logins and replicated emits fail"
-          runbook: docs/runbook.md#flotillanoleader
+          runbook: docs/operations/runbook.md#flotillanoleader
       - alert: FlotillaChangesRefused
         expr: rate(flotilla_raft_changes_refused_total[5m]) > 0
         for: 2m
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} refuses changes: no quorum, or too much load"
-          runbook: docs/runbook.md#flotillachangesrefused
+          runbook: docs/operations/runbook.md#flotillachangesrefused
       - alert: FlotillaNoWorkers
         expr: |
           sum by (cluster, namespace, job) (flotilla_workers) == 0
@@ -111,14 +111,14 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "no worker is connected to any node. New clients are refused, and events wait"
-          runbook: docs/runbook.md#flotillanoworkers
+          runbook: docs/operations/runbook.md#flotillanoworkers
       - alert: FlotillaNoTokenKeys
         expr: flotilla_jwks_failing == 1 and flotilla_jwks_keys == 0
         for: 1m
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} cannot load auth.jwks, and admits no token of the provider"
-          runbook: docs/runbook.md#flotillanotokenkeys
+          runbook: docs/operations/runbook.md#flotillanotokenkeys
       - alert: FlotillaWebhookFails
         expr: |
           sum by (cluster, namespace, job) (rate(flotilla_webhook_events_total{outcome="failed"}[5m]))
@@ -128,7 +128,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "the backend fails at {{ $value | humanizePercentage }} of the events of clients. These get no ack"
-          runbook: docs/runbook.md#flotillawebhookfails
+          runbook: docs/operations/runbook.md#flotillawebhookfails
       - alert: FlotillaHandlersFail
         # One client must not page.
         expr: sum by (cluster, namespace, job, event) (flotilla_event_clients_failing) >= 3
@@ -136,27 +136,27 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "handlers fail at 20 % or more of {{ if and $labels.event (ne $labels.event \"other\") }}the event {{ $labels.event }}{{ else }}an event that flotilla status names{{ end }}"
-          runbook: docs/runbook.md#flotillahandlersfail
+          runbook: docs/operations/runbook.md#flotillahandlersfail
       - alert: FlotillaAcksStopped
         expr: sum by (cluster, namespace, job, event) (flotilla_event_clients_stalled) >= 3
         for: 1m
         labels: { severity: page }
         annotations:
           summary: "acks have stopped for {{ if and $labels.event (ne $labels.event \"other\") }}the event {{ $labels.event }}{{ else }}an event that flotilla status names{{ end }}"
-          runbook: docs/runbook.md#flotillaacksstopped
+          runbook: docs/operations/runbook.md#flotillaacksstopped
       - alert: FlotillaWorkersCrash
         expr: sum by (cluster, namespace, job) (increase(flotilla_workers_lost_total[10m])) >= 3
         labels: { severity: page }
         annotations:
           summary: "workers have crashed or lost their link {{ $value | printf \"%.0f\" }} times in 10 minutes"
-          runbook: docs/runbook.md#flotillaworkerscrash
+          runbook: docs/operations/runbook.md#flotillaworkerscrash
       - alert: FlotillaCertificateExpires
         expr: flotilla_certificate_expiry_timestamp_seconds - time() < 86400
         for: 1m
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.setting }} of {{ $labels.instance }} expires within a day, or has expired"
-          runbook: docs/runbook.md#flotillacertificateexpires
+          runbook: docs/operations/runbook.md#flotillacertificateexpires
       # Needs action within a day.
       - alert: FlotillaCertificateExpiresSoon
         expr: 86400 <= flotilla_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -164,7 +164,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.setting }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          runbook: docs/runbook.md#flotillacertificateexpiressoon
+          runbook: docs/operations/runbook.md#flotillacertificateexpiressoon
       - alert: FlotillaNodesMissing
         # A cluster forgets a silent learner after ten minutes, so the nodes are also compared with those of the last hour.
         # That part ignores a planned change: at least three nodes stay, and members were down for less than five minutes.
@@ -183,7 +183,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "a node is missing. Nodes that answer: {{ $value }}"
-          runbook: docs/runbook.md#flotillanodesmissing
+          runbook: docs/operations/runbook.md#flotillanodesmissing
       - alert: FlotillaPeersMissing
         # A faulty node is missing for all others. So this names only the nodes with the fewest peers, or one that is out of service.
         expr: |
@@ -195,7 +195,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} cannot reach all other nodes"
-          runbook: docs/runbook.md#flotillapeersmissing
+          runbook: docs/operations/runbook.md#flotillapeersmissing
       - alert: FlotillaFallsBehind
         # A node that gets no entries does not know of new ones. So each node is compared with the one that knows most.
         expr: |
@@ -205,7 +205,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} lacks {{ $value }} log entries that are older than a minute"
-          runbook: docs/runbook.md#flotillafallsbehind
+          runbook: docs/operations/runbook.md#flotillafallsbehind
       - alert: FlotillaMemberLags
         # More than four of ten minutes, in place of `for`: the lag is 0 while the cluster is idle or the member is down.
         expr: |
@@ -216,7 +216,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "a member takes 200 ms or more to store log entries. Its disk or its link to the leader is slow"
-          runbook: docs/runbook.md#flotillamemberlags
+          runbook: docs/operations/runbook.md#flotillamemberlags
       - alert: FlotillaMemberFlaps
         # Restarts and scaling also change the number of members that are down.
         expr: |
@@ -228,7 +228,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "a member keeps dropping out of the cluster without a restart. Check its disk and its network"
-          runbook: docs/runbook.md#flotillamemberflaps
+          runbook: docs/operations/runbook.md#flotillamemberflaps
       - alert: FlotillaClockWrong
         # A node's own value adds its name.
         expr: |
@@ -241,7 +241,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "the clock of {{ or $labels.instance \"a member\" }} is {{ $value | humanizeDuration }} from the cluster's time"
-          runbook: docs/runbook.md#flotillaclockwrong
+          runbook: docs/operations/runbook.md#flotillaclockwrong
       - alert: FlotillaSnapshotDamaged
         # `increase` misses what a node has counted before its first scrape.
         expr: |
@@ -250,20 +250,20 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} has found a damaged snapshot file. Check its disk"
-          runbook: docs/runbook.md#flotillasnapshotdamaged
+          runbook: docs/operations/runbook.md#flotillasnapshotdamaged
       - alert: FlotillaTornWrite
         expr: flotilla_raft_torn_writes_total > 0 unless time() - process_start_time_seconds > 3600
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} has dropped a half-written record at its start. Its machine has crashed or lost power"
-          runbook: docs/runbook.md#flotillatornwrite
+          runbook: docs/operations/runbook.md#flotillatornwrite
       - alert: FlotillaRecoveryWindowShort
         expr: min by (cluster, namespace, job) (flotilla_recovery_window_coverage_ratio) < 0.95
         for: 10m
         labels: { severity: ticket }
         annotations:
           summary: "a recovery window covers only {{ $value | humanizePercentage }} of its max_age. Raise its max_bytes"
-          runbook: docs/runbook.md#flotillarecoverywindowshort
+          runbook: docs/operations/runbook.md#flotillarecoverywindowshort
       - alert: FlotillaTableFillsUp
         # One alert for each table, because all nodes report the replicated ones.
         expr: max by (cluster, namespace, job, table) (flotilla_table_usage_ratio) >= 0.8
@@ -271,7 +271,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "the table {{ $labels.table }} is {{ $value | humanizePercentage }} full. flotilla status says what to do"
-          runbook: docs/runbook.md#flotillatablefillsup
+          runbook: docs/operations/runbook.md#flotillatablefillsup
       - alert: FlotillaPresenceBacklog
         # The leader's value, because a node that is cut off keeps an old copy of the queue.
         expr: |
@@ -283,21 +283,21 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "the backend is {{ $value | humanizeDuration }} behind the events of presence. Its list of users is old"
-          runbook: docs/runbook.md#flotillapresencebacklog
+          runbook: docs/operations/runbook.md#flotillapresencebacklog
       - alert: FlotillaLoginsRefused
         expr: sum by (cluster, namespace, job) (flotilla_logins_failing) > 0
         for: 1m
         labels: { severity: ticket }
         annotations:
           summary: "logins used to succeed, but nearly all are now refused. flotilla watch --all --event connect shows why"
-          runbook: docs/runbook.md#flotillaloginsrefused
+          runbook: docs/operations/runbook.md#flotillaloginsrefused
       - alert: FlotillaConnectionHandlersFail
         expr: sum by (cluster, namespace, job) (flotilla_connection_handlers_failing) > 0
         for: 1m
         labels: { severity: ticket }
         annotations:
           summary: "20 % or more of the connection handlers fail. flotilla watch --all --event connect shows the error"
-          runbook: docs/runbook.md#flotillaconnectionhandlersfail
+          runbook: docs/operations/runbook.md#flotillaconnectionhandlersfail
       - alert: FlotillaSomeHandlersFail
         # A node judges each event name by itself. The counters add events that are too rare for one node to judge.
         expr: |
@@ -315,7 +315,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "handlers or the webhook often fail, perhaps only for one client. flotilla watch --all shows the errors"
-          runbook: docs/runbook.md#flotillasomehandlersfail
+          runbook: docs/operations/runbook.md#flotillasomehandlersfail
       - alert: FlotillaAcksMissing
         expr: |
           sum by (cluster, namespace, job, event) (flotilla_event_names_stalled) > 0
@@ -324,14 +324,14 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "acks that used to arrive are missing for {{ if and $labels.event (ne $labels.event \"other\") }}the event {{ $labels.event }}{{ else }}an event that flotilla status names{{ end }}"
-          runbook: docs/runbook.md#flotillaacksmissing
+          runbook: docs/operations/runbook.md#flotillaacksmissing
       - alert: FlotillaAcksSlow
         expr: sum by (cluster, namespace, job, event) (flotilla_event_names_slow) > 0
         for: 1m
         labels: { severity: ticket }
         annotations:
           summary: "acks are much slower than usual for {{ if and $labels.event (ne $labels.event \"other\") }}the event {{ $labels.event }}{{ else }}an event that flotilla status names{{ end }}"
-          runbook: docs/runbook.md#flotillaacksslow
+          runbook: docs/operations/runbook.md#flotillaacksslow
       - alert: FlotillaEventsWait
         # The node reports only waits that have lasted, so this rule fires at once.
         expr: |
@@ -340,14 +340,14 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "events of clients at {{ $labels.instance }} wait {{ $value | humanizeDuration }} for {{ $labels.cause }}. flotilla status names the worker or node"
-          runbook: docs/runbook.md#flotillaeventswait
+          runbook: docs/operations/runbook.md#flotillaeventswait
       - alert: FlotillaWorkerOverloaded
         expr: flotilla_workers_overloaded > 0
         for: 2m
         labels: { severity: ticket }
         annotations:
           summary: "a worker at {{ $labels.instance }} is overloaded, so its clients wait. flotilla status names it"
-          runbook: docs/runbook.md#flotillaworkeroverloaded
+          runbook: docs/operations/runbook.md#flotillaworkeroverloaded
       - alert: FlotillaSecondWorker
         expr: |
           sum by (cluster, namespace, job) (flotilla_workers) > 1
@@ -356,28 +356,28 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "the application is for one process, but {{ $value }} workers run, each with its own data"
-          runbook: docs/runbook.md#flotillasecondworker
+          runbook: docs/operations/runbook.md#flotillasecondworker
       - alert: FlotillaWebhookBacklog
         expr: flotilla_webhook_queue_age_seconds >= 10
         for: 2m
         labels: { severity: ticket }
         annotations:
           summary: "events of clients have waited {{ $value | humanizeDuration }} at {{ $labels.instance }} for the webhook"
-          runbook: docs/runbook.md#flotillawebhookbacklog
+          runbook: docs/operations/runbook.md#flotillawebhookbacklog
       - alert: FlotillaTokenKeysOld
         expr: flotilla_jwks_failing == 1 and flotilla_jwks_keys > 0
         for: 15m
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} cannot load auth.jwks, and uses the keys that it had"
-          runbook: docs/runbook.md#flotillatokenkeysold
+          runbook: docs/operations/runbook.md#flotillatokenkeysold
       - alert: FlotillaDiskFillsUp
         expr: flotilla_disk_free_bytes and flotilla_disk_low == 1
         for: 1m
         labels: { severity: ticket }
         annotations:
           summary: "the disk of {{ $labels.instance }} has only {{ $value | humanize }}B left. The node exits when it is full"
-          runbook: docs/runbook.md#flotilladiskfillsup
+          runbook: docs/operations/runbook.md#flotilladiskfillsup
       - alert: FlotillaSlowDisk
         expr: |
           histogram_quantile(0.9, rate(flotilla_raft_sync_duration_seconds_bucket[5m])) > 0.1
@@ -386,7 +386,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "syncs or commits take {{ $value | humanizeDuration }} on {{ $labels.instance }}. The usual cause is a slow disk"
-          runbook: docs/runbook.md#flotillaslowdisk
+          runbook: docs/operations/runbook.md#flotillaslowdisk
       - alert: FlotillaLeaderChanges
         # Each restart excuses one more change.
         expr: |
@@ -396,31 +396,31 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} saw {{ $value | printf \"%.0f\" }} changes of leader in 15 minutes"
-          runbook: docs/runbook.md#flotillaleaderchanges
+          runbook: docs/operations/runbook.md#flotillaleaderchanges
       - alert: FlotillaRelaysFail
         expr: rate(flotilla_relay_failures_total{reason="unreachable"}[5m]) > 0
         for: 5m
         labels: { severity: ticket }
         annotations:
           summary: "a node does not answer requests that {{ $labels.instance }} relays. Its clients connect again"
-          runbook: docs/runbook.md#flotillarelaysfail
+          runbook: docs/operations/runbook.md#flotillarelaysfail
       - alert: FlotillaTooManyClients
         expr: increase(flotilla_client_streams_refused_total[5m]) > 0
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} has no open files left for new clients"
-          runbook: docs/runbook.md#flotillatoomanyclients
+          runbook: docs/operations/runbook.md#flotillatoomanyclients
       - alert: FlotillaSlowConsumers
         expr: rate(flotilla_connections_closed_total{reason="slow_consumer"}[5m]) > 0
         for: 10m
         labels: { severity: ticket }
         annotations:
           summary: "clients of {{ $labels.instance }} are disconnected because they read too slowly"
-          runbook: docs/runbook.md#flotillaslowconsumers
+          runbook: docs/operations/runbook.md#flotillaslowconsumers
       - alert: FlotillaNamesakes
         expr: flotilla_namesakes > 0
         for: 5m
         labels: { severity: ticket }
         annotations:
           summary: "another node has the same node.name as {{ $labels.instance }}"
-          runbook: docs/runbook.md#flotillanamesakes
+          runbook: docs/operations/runbook.md#flotillanamesakes

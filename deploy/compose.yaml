@@ -2,7 +2,7 @@
 # the checkout:
 #   for key in FLOTILLA_KEY FLOTILLA_PUSH_KEY FLOTILLA_CLUSTER__SECRET; do echo "$key=$(openssl rand -hex 32)"; done > deploy/.env
 #   docker compose --file deploy/compose.yaml up --build
-# docs/kubernetes.md lists the pages. All ports are open to this machine only.
+# docs/operations/docker-and-kubernetes.md lists the pages. All ports are open to this machine only.
 name: flotilla
 
 x-node: &node

@@ -80,7 +80,7 @@ For $system on $machine${glibc:+, with glibc $glibc or newer}${variant:+, with a
 
     $start --config deploy/single.toml
 
-[docs/deploy.md](docs/deploy.md#install) says how to install these files, and [docs/production.md](docs/production.md) how to set up a cluster.
+[docs/getting-started/installation.md](docs/getting-started/installation.md#install) says how to install these files, and [docs/operations/deploying-with-systemd.md](docs/operations/deploying-with-systemd.md) how to set up a cluster.
 
 Flotilla is under the [Apache License 2.0](LICENSE). The program contains [works of others](THIRD-PARTY-NOTICES).
 END
@@ -158,5 +158,5 @@ elif [ -z "${SYSTEM_ONLY:-}" ]; then
     printf '\nIn the folder of a Python project:\n  cp %q/*-%s-*.whl .\n' "$dist" "$version"
     echo "  pip install --upgrade --no-index --find-links . flotilla-node"
     echo "  pip install './flotilla_worker-$version-py3-none-any.whl[socketio]'"
-    if [ "$own_system" = Linux ]; then printf '\nFor docs/production.md, also:\n  cp %q/flotilla_%s*.deb .\n' "$dist" "$version"; fi
+    if [ "$own_system" = Linux ]; then printf '\nFor docs/operations/deploying-with-systemd.md, also:\n  cp %q/flotilla_%s*.deb .\n' "$dist" "$version"; fi
 fi

@@ -55,7 +55,7 @@ MAX_WARM_UP_RUNS = 10
 DIRECT = ["--namespace", "/relay-direct", "--direct"]
 FSYNC = "raft.durability=fsync"
 NAMESPACES = ("/", "/login")
-# What docs/performance.md shows besides the headline: the loads of each column.
+# What docs/reference/performance.md shows besides the headline: the loads of each column.
 MAIN_LOADS = "idle,connect,echo,lone,bcast,bcast-max,burst,binary,room,rooms-max,dm,join"
 PYTHON_LOADS = "echo,bcast-max,dm"
 WORKER_LOADS = "login,room,dm,own,ack"

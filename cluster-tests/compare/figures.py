@@ -1,4 +1,4 @@
-"""Writes the tables of speed in README.md, the manual and BENCHMARKS.md, and docs/workers.svg, from results.json."""
+"""Writes the speed tables in README.md, the manual and BENCHMARKS.md, and the workers chart, from results.json."""
 
 import argparse
 import json
@@ -120,13 +120,13 @@ def with_tables(path: Path, *tables: str) -> str:
 
 
 def files(results: Results) -> dict[Path, str]:
-    headline, readme, manual = results["headline"], ROOT / "README.md", ROOT / "docs/performance.md"
+    headline, readme, manual = results["headline"], ROOT / "README.md", ROOT / "docs/reference/performance.md"
     reports = {LOADS[load]: {name: [row] for name, row in headline[load].items()} for load in LOADS}
     return {
         readme: with_tables(readme, ratio_table(headline)),
         manual: with_tables(manual, cost_table(headline), growth_summary(results["growth"])),
         HERE.parent / "BENCHMARKS.md": with_tables(HERE.parent / "BENCHMARKS.md", growth_table(results["growth"])),
-        ROOT / "docs/workers.svg": charts.comparison(reports, charts.COMPARISONS["workers"]),
+        ROOT / "docs/images/workers.svg": charts.comparison(reports, charts.COMPARISONS["workers"]),
     }
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 RULES = ROOT / "deploy/alerts.yml"
-RUNBOOK = ROOT / "docs/runbook.md"
+RUNBOOK = ROOT / "docs/operations/runbook.md"
 
 sys.path.append(str(ROOT / "cluster-tests/released"))
 from history import LAST_RELEASE, RELEASES, lacks_sources  # noqa: E402
@@ -303,7 +303,7 @@ class Alerts(unittest.TestCase):
 
     def test_each_alert_names_its_entry_in_the_runbook(self):
         for rule in RULES.read_text().split("- alert: ")[1:]:
-            self.assertIn(f"runbook: docs/runbook.md#{rule.split()[0].lower()}\n", rule)
+            self.assertIn(f"runbook: docs/operations/runbook.md#{rule.split()[0].lower()}\n", rule)
 
     def test_node_gets_no_log_entries(self):
         stuck = [min(index, 100 * FAULT) for index in growing(100)]

@@ -16,7 +16,7 @@ import requests
 import socketio
 from deployment import FLOTILLA, ROOT, blocks, instructions, reserve_port, until, variables
 
-GUIDE = "docs/kubernetes.md"
+GUIDE = "docs/operations/docker-and-kubernetes.md"
 # The port that the guide's images listen on.
 IMAGE_PORT = "8080"
 
@@ -94,14 +94,14 @@ class ApplicationImages(unittest.TestCase):
         self.assertEqual(said.get(timeout=60), "ahoy")
 
     def test_image_for_node_js_runs_the_application_as_a_worker(self) -> None:
-        (self.project / "app.js").write_text(blocks("docs/node.md", "js")[0])
+        (self.project / "app.js").write_text(blocks("docs/getting-started/nodejs.md", "js")[0])
         (self.project / "package.json").write_text(json.dumps({"name": "chat", "dependencies": {"socket.io": "^4.8"}}))
         self.environment |= {"npm_config_audit": "false", "npm_config_prefer_offline": "true"}
         self.check_serves_clients_of_a_node(self.build(block("sh", "npm install"), block("dockerfile", "FROM node:")))
 
     def test_image_for_python_runs_the_application_as_a_worker(self) -> None:
-        (self.project / "main.py").write_text(blocks("docs/python.md", "python")[0])
-        (self.project / "index.html").write_text(blocks("docs/python.md", "html")[0])
+        (self.project / "main.py").write_text(blocks("docs/getting-started/python.md", "python")[0])
+        (self.project / "index.html").write_text(blocks("docs/getting-started/python.md", "html")[0])
         (self.project / "requirements.txt").write_text("uvicorn\n")
         self.run_shell(f"{shlex.quote(sys.executable)} -m venv python", self.directory)
         self.environment["PATH"] = f"{self.directory}/python/bin:{os.environ['PATH']}"

@@ -66,7 +66,8 @@ class Chart(unittest.TestCase):
     def objects_of_the_guide(self):
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         # The values for presence are an alternative to workers.
-        for number, block in enumerate(block for block in blocks("docs/kubernetes.md") if "presence" not in block):
+        printed = blocks("docs/operations/docker-and-kubernetes.md") + blocks("docs/guides/stateful-and-single-process-apps.md")
+        for number, block in enumerate(block for block in printed if "presence" not in block):
             (folder / str(number)).write_text(block)
         return rendered(None, EXISTING, *(f"--values={file}" for file in sorted(folder.iterdir())))
 
@@ -183,7 +184,7 @@ class Chart(unittest.TestCase):
         self.assertEqual(node(rendered(recovery_values(), EXISTING), OWN_SECRET)[0]["FLOTILLA_RECOVERY__MAX_AGE"], "2m")
 
     def test_values_of_the_guide_switch_presence_and_the_webhook_on(self):
-        (block,) = re.findall(r"```yaml\n([^`]*presence[^`]*)```", (ROOT / "docs/kubernetes.md").read_text())
+        (block,) = re.findall(r"```yaml\n([^`]*presence[^`]*)```", (ROOT / "docs/operations/docker-and-kubernetes.md").read_text())
         environment, arguments = node(rendered(yaml.safe_load(block), EXISTING), OWN_SECRET)
         self.assertEqual(environment["FLOTILLA_PRESENCE__ROOMS"], '["user:*"]')
         self.assertEqual(environment["FLOTILLA_WEBHOOK__SECRETS"], OWN_SECRET["mine"]["webhook-secret"])

@@ -28,7 +28,7 @@ def manifests():
 
 def compose_keys():
     """The variables in the `.env` that the guide's command writes."""
-    (block,) = (each for each in blocks("docs/kubernetes.md", "sh") if "docker compose" in each)
+    (block,) = (each for each in blocks("docs/operations/docker-and-kubernetes.md", "sh") if "docker compose" in each)
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "deploy").mkdir()
         subprocess.run(["bash", "-ec", block.splitlines()[0]], cwd=folder, check=True)
@@ -37,7 +37,7 @@ def compose_keys():
 
 class Samples(unittest.TestCase):
     def test_samples_leave_the_safe_defaults_to_the_node(self):
-        files = [DEPLOY / "compose.yaml", DEPLOY / "helm/README.md", ROOT / "docs/kubernetes.md", *(DEPLOY / "kubernetes").iterdir()]
+        files = [DEPLOY / "compose.yaml", DEPLOY / "helm/README.md", ROOT / "docs/operations/docker-and-kubernetes.md", *(DEPLOY / "kubernetes").iterdir()]
         for path in (*files, CHART / "values.yaml"):
             self.assertNotRegex(path.read_text().lower(), "isolation_timeout|stall_grace|skip_middlewares", path)
 
@@ -48,7 +48,7 @@ class Samples(unittest.TestCase):
         self.assertLessEqual(wanted.items(), documents(DEPLOY / "compose.yaml")[0]["x-settings"].items())
 
     def test_image_starts_without_settings_and_with_those_of_the_guide(self):
-        (block,) = (each for each in blocks("docs/kubernetes.md", "sh") if "docker run" in each)
+        (block,) = (each for each in blocks("docs/operations/docker-and-kubernetes.md", "sh") if "docker run" in each)
         check_settings(self, {})
         check_settings(self, dict(re.findall(r"--env (\w+)=(\S+)", block)))
 

@@ -28,7 +28,7 @@ NODES = json.loads(Path(os.environ["FLOTILLA_NODES"]).read_text()) if "FLOTILLA_
 FLOTILLA = NODES[0]["cmd"][0] if NODES else os.environ["FLOTILLA_BIN"]
 
 # All settings with their defaults, from the table of the documentation.
-SETTINGS = dict(re.findall(r"^\| `([a-z0-9_.]+)` \| (?:`([^`]*)`)?", (ROOT / "docs/settings.md").read_text(), re.MULTILINE))
+SETTINGS = dict(re.findall(r"^\| `([a-z0-9_.]+)` \| (?:`([^`]*)`)?", (ROOT / "docs/reference/configuration.md").read_text(), re.MULTILINE))
 
 
 def reserve_port(enter_context: Callable[[socket.socket], socket.socket]) -> int:
@@ -51,12 +51,12 @@ def blocks(page, language="yaml"):
 
 def printed_values():
     """The file values.yaml of the guide."""
-    return yaml.safe_load(blocks("docs/kubernetes.md")[0])
+    return yaml.safe_load(blocks("docs/operations/docker-and-kubernetes.md")[0])
 
 
 def recovery_values():
     """The values that the guide gives for recovery."""
-    (block,) = (each for each in blocks("docs/kubernetes.md") if "recovery:" in each)
+    (block,) = (each for each in blocks("docs/operations/docker-and-kubernetes.md") if "recovery:" in each)
     return yaml.safe_load(block)
 
 
@@ -210,7 +210,7 @@ def check_settings(test, environment, arguments=()):
     environment = image_environment() | environment
     keys = [key(name) for name in environment if name.startswith("FLOTILLA_")]
     unknown = [each for each in keys if each not in SETTINGS and each.rpartition(".")[0] not in SETTINGS and ".tls." not in each]
-    test.assertEqual(unknown, [], "not in docs/settings.md")
+    test.assertEqual(unknown, [], "not in docs/reference/configuration.md")
     command = [FLOTILLA, "--check-config", *arguments]
     checked = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60)
     test.assertEqual(checked.returncode, 0, checked.stderr)

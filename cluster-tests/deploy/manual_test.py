@@ -12,7 +12,7 @@ class Samples(unittest.TestCase):
     def test_node_accepts_each_sample(self):
         secret = Path(self.enterContext(tempfile.TemporaryDirectory())) / "secret"
         secret.write_text(new_secret())
-        for page in ("settings.md", "guarantees.md"):
+        for page in ("reference/configuration.md", "concepts/delivery-guarantees.md"):
             samples = re.findall(r"```toml\n(.*?)```", (ROOT / "docs" / page).read_text(), re.DOTALL)
             self.assertTrue(samples, page)
             for sample in samples:

@@ -20,7 +20,7 @@ CONFIGURATION = DEPLOY / "prometheus/prometheus.yml"
 
 METRIC = r"(?:flotilla|process)_[a-z_]+"
 
-METRICS = set(re.findall(METRIC, (ROOT / "docs/metrics.md").read_text()))
+METRICS = set(re.findall(METRIC, (ROOT / "docs/reference/metrics.md").read_text()))
 
 
 def targets():

@@ -130,7 +130,7 @@ class Rollouts(unittest.TestCase):
             self.skipTest(reason)
         unpack(LAST_RELEASE, folder, "workers/node")
         (folder / "node_modules").symlink_to(ROOT / "workers/node_modules")
-        (folder / "app.js").write_text(blocks("docs/node.md", "js")[0])
+        (folder / "app.js").write_text(blocks("docs/getting-started/nodejs.md", "js")[0])
         for version, root in ((LAST_RELEASE, folder), (VERSION, ROOT)):
             self.kubelet.applications[f"guide:{version}"] = ["--require", root / "workers/node/register.js", folder / "app.js"]
 

@@ -83,7 +83,9 @@ async fn archive_runs_where_it_is_unpacked() {
     let unpack = format!("mkdir unpacked; tar -xzf '{}' -C unpacked", archive.display());
     shell(directory.path(), &unpack).await;
     let folder = find(&directory.path().join("unpacked"), "");
-    for file in ["LICENSE", "README.md", "deploy/alerts.yml", "docs/deploy.md"] {
+    for file in
+        ["LICENSE", "README.md", "deploy/alerts.yml", "docs/operations/cluster-management.md"]
+    {
         assert!(folder.join(file).is_file(), "{file}");
     }
     assert_stripped(&folder, "flotilla").await;

@@ -1,5 +1,5 @@
 # Three nodes with ports for workers and for push. Replace `image` by the name of your own image, create the Secret
-# `flotilla` as docs/kubernetes.md#without-helm says, then:
+# `flotilla` as docs/operations/docker-and-kubernetes.md#without-helm says, then:
 #   kubectl apply --filename deploy/kubernetes/flotilla.yaml
 # The Helm chart in deploy/helm/flotilla makes the same objects, and has settings.
 

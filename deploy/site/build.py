@@ -26,13 +26,13 @@ HTTP_API = DOCS / "http-api.md"
 RUST_API = DOCS / "rust-api.md"
 # The sections that lead to these pages in the site, with the paragraph that they get.
 POINTERS = {
-    DOCS / "push.md": (
+    DOCS / "reference/http-api.md": (
         "## Calls",
-        "The [reference of the HTTP API](http-api.md) has each field with its bounds.",
+        "The [reference of the HTTP API](../http-api.md) has each field with its bounds.",
     ),
-    DOCS / "getting-started.md": (
+    DOCS / "getting-started/rust.md": (
         "## All calls",
-        "**[Open rustdoc on this site](../rustdoc/flotilla/index.html)**",
+        "**[Open rustdoc on this site](../../rustdoc/flotilla/index.html)**",
     ),
 }
 BACK_TO_MANUAL = (
@@ -58,7 +58,7 @@ def rust_reference(rustdoc: Path) -> str:
     blocks = [
         "# Rust API",
         "**[Open rustdoc](../rustdoc/flotilla/index.html).** It describes each item of the crate `flotilla`, and its "
-        "own search also finds methods. The [Rust guide](getting-started.md#next-steps) explains them by task.",
+        "own search also finds methods. The [Rust guide](getting-started/rust.md#next-steps) explains them by task.",
     ]
     for folder, names in sorted(modules.items()):
         blocks += [f"## `{folder.rstrip('/').replace('/', '::')}`", ", ".join(sorted(names, key=str.lower))]
@@ -103,7 +103,9 @@ def write_sources(folder: Path, rustdoc: Path) -> None:
     texts = {page: with_pointer(page, relink(page, places)) for page in pages}
     texts[HTTP_API] = http_reference.page(OPENAPI.read_text(encoding="utf-8"))
     texts[RUST_API] = rust_reference(rustdoc)
-    references = next(entries for entries in groups.values() if any(it.page == DOCS / "settings.md" for it in entries))
+    references = next(
+        entries for entries in groups.values() if any(it.page == DOCS / "reference/configuration.md" for it in entries)
+    )
     references += [Entry(HTTP_API), Entry(RUST_API)]
 
     for place in places.values():
@@ -128,7 +130,7 @@ def run_mdbook(book: Path, site: Path) -> None:
 def copy_rustdoc(rustdoc: Path, site: Path) -> None:
     shutil.copytree(rustdoc, site / "rustdoc", ignore=shutil.ignore_patterns(".lock"))
     for page in (site / "rustdoc").rglob("*.html"):
-        link = BACK_TO_MANUAL.format(os.path.relpath(site / "docs/getting-started.html", page.parent))
+        link = BACK_TO_MANUAL.format(os.path.relpath(site / "docs/getting-started/rust.html", page.parent))
         page.write_text(page.read_text(encoding="utf-8").replace("</body>", f"{link}</body>"), encoding="utf-8")
     # rustdoc's pages for help and settings link to this file.
     (site / "rustdoc/index.html").write_text('<meta http-equiv="refresh" content="0; url=flotilla/index.html">\n')

@@ -11,8 +11,8 @@ INTRODUCTION = """# HTTP API
 {description}
 
 The node serves these calls at `push.address`. Each takes a JSON object, and refuses unknown fields.
-[Push](push.md) explains how to use them. This page is generated from [openapi.json](openapi.json), which is also
-at `GET /v1/openapi.json` of each node.
+[Push](reference/http-api.md) explains how to use them. This page is generated from [openapi.json](openapi.json),
+which is also at `GET /v1/openapi.json` of each node.
 """
 
 BOUNDS = [
@@ -170,7 +170,7 @@ class Reference:
             if not status.startswith("2")
         }
         yield "## Errors"
-        yield "The [guide](push.md#errors) explains each code."
+        yield "The [guide](reference/http-api.md#errors) explains each code."
         rows = [[status, self.type_of(schema_of(it), True), it["description"]] for status, it in answers.items()]
         yield table(["Status", "Body", "Meaning"], rows)
 

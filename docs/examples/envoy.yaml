@@ -1,4 +1,4 @@
-# Envoy 1.40 in front of three nodes: see ../balancer.md.
+# Envoy 1.40 in front of three nodes: see ../operations/load-balancing.md.
 static_resources:
   listeners:
     - address: { socket_address: { address: 0.0.0.0, port_value: 80 } }

@@ -1,4 +1,4 @@
-// Signs a token and sends an event through the HTTP API: see ../push.md.
+// Signs a token and sends an event through the HTTP API: see ../reference/http-api.md.
 package main
 
 import (

@@ -1,4 +1,4 @@
-# Traefik 3.7, with its `file` provider, in front of three nodes: see ../balancer.md.
+# Traefik 3.7, with its `file` provider, in front of three nodes: see ../operations/load-balancing.md.
 http:
   routers:
     flotilla:

@@ -1,5 +1,5 @@
 //! A shop: an axum service whose routes and sockets share one port, one login and one database.
-//! `docs/server-api/axum.md` explains it.
+//! `docs/rust/axum.md` explains it.
 //!
 //! ```sh
 //! cargo run --example axum -- --data-dir target/axum

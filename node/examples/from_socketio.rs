@@ -1,4 +1,4 @@
-//! A small Socket.IO application that was ported from Node.js. `docs/migrate/from-socket.io.md`
+//! A small Socket.IO application that was ported from Node.js. `docs/rust/migrating-from-socketio.md`
 //! shows the original.
 
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! A small application that was ported from socketioxide. `docs/migrate/from-socket.io.md` lists
+//! A small application that was ported from socketioxide. `docs/rust/migrating-from-socketio.md` lists
 //! the differences.
 
 use std::error::Error;

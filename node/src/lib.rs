@@ -65,6 +65,6 @@ pub use program::{Program, ProgramResult, main};
 mod manual {
     #[doc = include_str!("../../README.md")]
     mod readme {}
-    #[doc = include_str!("../../docs/server-api/program.md")]
+    #[doc = include_str!("../../docs/rust/configuration-and-startup.md")]
     mod program {}
 }

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/kubernetes.md in a copy of the files that they need, on stand-ins for the base images."""
+"""Runs the commands of the Kubernetes guide in a copy of the files that they need, on stand-ins for the base images."""
 
 import functools
 import hashlib
@@ -13,7 +13,7 @@ from pathlib import Path
 from deployment import DEPLOY, FLOTILLA, ROOT, blocks, documents
 from guest import DIRECTORY, in_guest, run
 
-GUIDE = "docs/kubernetes.md"
+GUIDE = "docs/operations/docker-and-kubernetes.md"
 # An emulated guest is about 20 times slower than a real machine, and all containers share its processor.
 SLOW_SETTINGS = {
     "raft.heartbeat_interval": "1s",

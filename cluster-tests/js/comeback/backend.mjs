@@ -53,7 +53,7 @@ export class Backend {
     this.#disturbance = {};
   }
 
-  /** Responds to each try of a note with its emit and its key, as docs/webhooks.md says. */
+  /** Responds to each try of a note with its emit and its key, as docs/guides/webhooks.md says. */
   #onEvent({ event, socket, args: [room, message] }, response) {
     if (event !== "room") return this.#answer(response, {});
     this.history.add("request", { socket, note: message.note });
@@ -121,7 +121,7 @@ export class Backend {
 
   #write = (record, body) => this.#writeAll(record.name, [record], body);
 
-  /** Retries as docs/push.md says. */
+  /** Retries as docs/reference/http-api.md says. */
   async #writeAll(name, records, body) {
     if (this.isBusy) return;
     this.#openCalls += 1;

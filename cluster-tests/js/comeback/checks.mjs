@@ -1,4 +1,4 @@
-// Compares a history with docs/guarantees.md and the pages that it names. No I/O and no clock.
+// Compares a history with docs/concepts/delivery-guarantees.md and the pages that it names. No I/O and no clock.
 
 import { DATA_RULES } from "./data-checks.mjs";
 import { DEVICE_RULES } from "./device-checks.mjs";
@@ -42,7 +42,7 @@ function copiesOf(tries) {
 
 /**
  * Whether a worker's leave may have counted for this note, because the socket's node had not received the note yet.
- * See "When a join counts" in docs/guarantees.md. The node certainly has the note once the socket has received a later one.
+ * See "When a join counts" in docs/concepts/delivery-guarantees.md. The node certainly has the note once the socket has received a later one.
  * A worker's leave never counts for that worker's own earlier emits.
  */
 function mayFollowEarlyLeave(story, socket, call) {

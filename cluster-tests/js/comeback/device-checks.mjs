@@ -1,4 +1,4 @@
-// The rules for the logout of one device, from docs/authentication.md. No I/O and no clock.
+// The rules for the logout of one device, from docs/guides/token-authentication.md. No I/O and no clock.
 
 import { revokes } from "./history.mjs";
 import { APPLY_DELAY, hasNodeTrouble } from "./webhook-checks.mjs";

@@ -82,7 +82,10 @@ function openPage(site, page, token) {
 }
 
 describe("with recovery and both clients, through a node's restart and a deployment", { concurrency: 4 }, () => {
-  for (const [page, language] of Object.entries({ "node.md": "js", "python.md": "python" })) {
+  for (const [page, language] of Object.entries({
+    "getting-started/nodejs.md": "js",
+    "getting-started/python.md": "python",
+  })) {
     test(`the chat of ${page} works`, async (t) => {
       const site = await planSite(t, { apps: "gateway" });
       const deploy = await startWorker(site, language, firstBlock(page, language), {}, ["-m", "flotilla_socketio"]);
@@ -90,11 +93,11 @@ describe("with recovery and both clients, through a node's restart and a deploym
       await assertSurvives(site, sockets, { deploy, check: () => chat(site, sockets) });
     });
 
-    test(`streaming.md in ${language} completes each answer`, async (t) => {
+    test(`guides/streaming.md in ${language} completes each answer`, async (t) => {
       const site = await planSite(t, { apps: "gateway" });
       // These programs import the package themselves.
       const env = { NODE_OPTIONS: "", FLOTILLA_HANDOVER: "seamless", FLOTILLA_WORKER_DRAIN_TIMEOUT: 120_000 };
-      const deploy = await startWorker(site, language, firstBlock("streaming.md", language), env);
+      const deploy = await startWorker(site, language, firstBlock("guides/streaming.md", language), env);
       const { sockets } = openClients(site);
       function prepare() {
         for (const socket of sockets) socket.emit("ask", "Tell me a story").heard.splice(0);
@@ -114,12 +117,18 @@ describe("with recovery and both clients, through a node's restart and a deploym
     await assertSurvives(site, sockets, { deploy, check: () => untilHeard(site, sockets, '"welcome","7"', ++count) });
   });
 
-  test("the pages of push.md and webhooks.md show emits, messages and members", async (t) => {
-    const { site, deploy } = await startBackend(t, "webhooks.md", PYTHON, "backend.py", read("examples/backend.py"));
-    const token = () => tokenFor(site.nodes[1], quotedJson("webhooks.md", "sub"));
+  test("the pages of reference/http-api.md and guides/webhooks.md show emits, messages and members", async (t) => {
+    const { site, deploy } = await startBackend(
+      t,
+      "guides/webhooks.md",
+      PYTHON,
+      "backend.py",
+      read("examples/backend.py"),
+    );
+    const token = () => tokenFor(site.nodes[1], quotedJson("guides/webhooks.md", "sub"));
     const { sockets } = openClients(site, token);
-    const orders = openPage(site, "push.md", await token());
-    const lobby = openPage(site, "webhooks.md", await token());
+    const orders = openPage(site, "reference/http-api.md", await token());
+    const lobby = openPage(site, "guides/webhooks.md", await token());
     const shows = (element, text, times = 1) =>
       site.until(
         text,
@@ -131,7 +140,7 @@ describe("with recovery and both clients, through a node's restart and a deploym
     let count = 0;
     async function check() {
       count += 1;
-      await ok(site.nodes[1], "emit", quotedJson("push.md", "to"));
+      await ok(site.nodes[1], "emit", quotedJson("reference/http-api.md", "to"));
       await untilHeard(site, sockets, '"paid"', count);
       await shows(orders("log"), "is paid", count);
       await chat(site, sockets, (text) => [text, text]);
@@ -143,8 +152,8 @@ describe("with recovery and both clients, through a node's restart and a deploym
     await assertSurvives(site, sockets, { deploy, check });
   });
 
-  test("the backend of client-package.md serves its private room", async (t) => {
-    const page = "client-package.md";
+  test("the backend of guides/client-libraries.md serves its private room", async (t) => {
+    const page = "guides/client-libraries.md";
     const { site, url, deploy } = await startBackend(t, page, process.execPath, "backend.mjs", firstBlock(page, "js"));
     const room = "chat:team";
     const token = async (_signal, request = { rooms: [room] }) =>

@@ -1,4 +1,4 @@
-// The rules for the metrics of events and for the ended sockets of `explain`, from docs/metrics.md. No I/O and no clock.
+// The rules for the metrics of events and for the ended sockets of `explain`, from docs/reference/metrics.md. No I/O and no clock.
 
 import { hasWorkers } from "./setups.mjs";
 

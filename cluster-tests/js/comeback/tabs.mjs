@@ -13,7 +13,7 @@ export const ACK_TIMEOUT = 3000;
 export const MAX_QUEUED = 6;
 const [CONNECT, EVENT, ACK] = [0, 2, 3];
 
-const MANUAL = readFileSync(path("../docs/clients.md"), "utf8");
+const MANUAL = readFileSync(path("../docs/guides/client-libraries.md"), "utf8");
 const sample = (heading) => new RegExp(`^#+ ${heading}$.*?^\`\`\`js\n(.*?)^\`\`\``, "ms").exec(MANUAL)[1];
 const PAGES = { expiring: sample("Token expiry"), renewed: `${sample("Token expiry")}${sample("Refresh a token without reconnecting")}return renew;` };
 
@@ -206,7 +206,7 @@ export class SocketTab extends Tab {
   }
 }
 
-/** The official client. With tokens, it runs the code of docs/clients.md. */
+/** The official client. With tokens, it runs the code of docs/guides/client-libraries.md. */
 export class JavaScriptTab extends SocketTab {
   /** The members of each watched room. */
   #lists = new Map();
@@ -258,7 +258,7 @@ export class JavaScriptTab extends SocketTab {
   }
 }
 
-/** A client in the process of `clients.py`. It recovers with the helper of docs/clients.md, which prefers WebSocket. */
+/** A client in the process of `clients.py`. It recovers with the helper of docs/guides/client-libraries.md, which prefers WebSocket. */
 export class PythonTab extends Tab {
   /** @param {Round} round @param {Profile} profile @param {(line: string) => void} write */
   constructor(round, profile, write) {

@@ -1,4 +1,4 @@
-// The rules for the notes that tabs send through the webhook, from docs/webhooks.md. No I/O and no clock.
+// The rules for the notes that tabs send through the webhook, from docs/guides/webhooks.md. No I/O and no clock.
 
 import { revokes, troublesAround } from "./history.mjs";
 

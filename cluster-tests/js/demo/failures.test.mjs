@@ -241,7 +241,7 @@ describe("the demo", () => {
       await say(bob, "user", "Only you get this one.", "Ann");
       await missedNothing(ann);
       await showsOnline(ann, ["Ann", "Bob", "Cat"]);
-      await ann.screenshot({ path: path("docs/demo.png") });
+      await ann.screenshot({ path: path("docs/images/demo.png") });
     });
   }
 

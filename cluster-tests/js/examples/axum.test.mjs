@@ -1,4 +1,4 @@
-// The shop of docs/server-api/axum.md, behind the HAProxy of `flotilla init`, through a rolling restart and a kill.
+// The shop of docs/rust/axum.md, behind the HAProxy of `flotilla init`, through a rolling restart and a kill.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";

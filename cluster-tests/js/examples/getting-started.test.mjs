@@ -1,4 +1,4 @@
-// docs/getting-started.md as a newcomer follows it: its commands and files, with free ports, and with this checkout in
+// docs/getting-started/rust.md as a newcomer follows it: its commands and files, with free ports, and with this checkout in
 // place of the Git address.
 
 /* global socket -- a variable of the page */
@@ -26,7 +26,7 @@ const read = (path) => readFileSync(join(ROOT, path), "utf8");
 
 /** The page with a free port in place of each that it names. */
 async function pageWithFreePorts() {
-  const page = read("docs/getting-started.md");
+  const page = read("docs/getting-started/rust.md");
   const free = new Map();
   for (const address of new Set(page.match(ADDRESS))) free.set(address, `127.0.0.1:${await freePort()}`);
   return page.replace(ADDRESS, (address) => free.get(address));
@@ -61,7 +61,7 @@ function addDependencies(folder, dependencies) {
   env.CARGO_ENCODED_RUSTFLAGS = JSON.parse(flags).join("\x1f");
 }
 
-describe("docs/getting-started.md", () => {
+describe("docs/getting-started/rust.md", () => {
   const open = openBrowser();
 
   test("its program runs on three nodes, and clients of two of them talk to each other", async (t) => {

@@ -10,7 +10,7 @@ import { until } from "./until.mjs";
 
 const HAPROXY = process.env.HAPROXY ?? "/usr/sbin/haproxy";
 
-/** As docs/balancer.md has it, but for timeouts that a test can wait for. */
+/** As docs/operations/load-balancing.md has it, but for timeouts that a test can wait for. */
 const MODES = {
   // Each connection goes to the next node, with whatever it carries.
   tcp: "mode tcp",

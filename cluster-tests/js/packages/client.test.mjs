@@ -10,7 +10,7 @@ import { fileURLToPath } from "node:url";
 
 const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
 const read = (...path) => readFileSync(join(...path), "utf8");
-const block = (language) => read(ROOT, "docs/client-package.md").match(`\`\`\`${language}\n([^]*?)\`\`\``)[1];
+const block = (language) => read(ROOT, "docs/guides/client-libraries.md").match(`\`\`\`${language}\n([^]*?)\`\`\``)[1];
 
 const MAIN = `import { createRoot } from "react-dom/client";
 import { Chat } from "./Chat";

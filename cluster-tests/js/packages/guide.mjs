@@ -1,4 +1,4 @@
-// What the tests of docs/production.md and docs/second-month.md share.
+// What the tests of docs/operations/deploying-with-systemd.md share.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -7,10 +7,16 @@ import { NEWEST_RELEASE } from "../../../workers/test/lib/releases.mjs";
 import { path } from "./computer.mjs";
 
 export const page = (name) => readFileSync(path(`../../../docs/${name}.md`), "utf8");
-export const blocks = (name, language) =>
-  [...page(name).matchAll(RegExp(`^\`\`\`${language}\n(.*?)^\`\`\``, "gms"))].map(([, text]) => text);
+const blocksIn = (text, language) =>
+  [...text.matchAll(RegExp(`^\`\`\`${language}\n(.*?)^\`\`\``, "gms"))].map(([, code]) => code);
+export const blocks = (name, language) => blocksIn(page(name), language);
+/** The shell blocks of the guide's section on routine tasks. */
+export const ROUTINE_TASKS = blocksIn(page("operations/deploying-with-systemd").split("\n## Routine tasks\n")[1], "sh");
 /** The first step of the guide, for an application that runs on each machine. */
-export const INIT_ON_ALL = blocks("production", "sh")[0].replace("--app-on 10.0.0.1", "--app-on all");
+export const INIT_ON_ALL = blocks("operations/deploying-with-systemd", "sh")[0].replace(
+  "--app-on 10.0.0.1",
+  "--app-on all",
+);
 // With the default timeouts, six nodes on a busy machine can fail to keep a leader.
 export const CALM = `FLOTILLA_RAFT__HEARTBEAT_INTERVAL=200ms
 FLOTILLA_RAFT__ELECTION_TIMEOUT_MIN=1500ms

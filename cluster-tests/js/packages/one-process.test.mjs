@@ -6,8 +6,13 @@ import { test } from "node:test";
 import { obstacle, openShell, path } from "./computer.mjs";
 import { CALM, blocks, npmInstall, onAll, page, pipDownload, runFailing, runLoop, status } from "./guide.mjs";
 
-const [INIT, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, , DEPLOY] = blocks("production", "sh");
-const NAME_FOLDERS = /(?<=`)flotilla init --data db,.* --scratch logs(?=`)/.exec(page("production"))[0];
+const [INIT, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, , DEPLOY] = blocks(
+  "operations/deploying-with-systemd",
+  "sh",
+);
+const NAME_FOLDERS = /(?<=`)flotilla init --data db,.* --scratch logs(?=`)/.exec(
+  page("operations/deploying-with-systemd"),
+)[0];
 const DATA = "/var/lib/flotilla-app/db/goals.json";
 // By default, uvicorn waits for the open polls of the official server.
 const QUICK_STOP = "--timeout-graceful-shutdown 0 --log-level critical";

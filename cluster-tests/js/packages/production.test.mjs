@@ -1,4 +1,4 @@
-// Pastes the commands of docs/production.md into a shell, unchanged, with the applications of node.md and python.md.
+// Pastes the commands of docs/operations/deploying-with-systemd.md into a shell, unchanged, with the applications of getting-started/nodejs.md and getting-started/python.md.
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
@@ -20,15 +20,18 @@ import {
 
 /** A standby takes over by a restart. */
 const SUPERVISE = onAll("ssh root@$N touch /run/flotilla-app.supervised");
-const [, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, PUSH, DEPLOY, ADD_RUST] = blocks("production", "sh");
+const [, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, PUSH, DEPLOY, ADD_RUST] = blocks(
+  "operations/deploying-with-systemd",
+  "sh",
+);
 const THREE_ALIVE = /(^10\.0\.0\.\d +(leader|voter) +alive .*\n){3}/m;
 const CLIENT = `require('${path("../node_modules/socket.io-client")}')`;
 /** The code in the text of a page that begins with `start`. */
-const inlineCode = (start, name = "production") =>
+const inlineCode = (start, name = "operations/deploying-with-systemd") =>
   page(name)
     .split("`")
     .find((code) => code.startsWith(start));
-const TURN_RECOVERY_ON = /(?<=^ +)flotilla init.*/m.exec(page("recovery"))[0];
+const TURN_RECOVERY_ON = /(?<=^ +)flotilla init.*/m.exec(page("guides/connection-state-recovery"))[0];
 const WHO_AM_I =
   "curl -s https://chat.example.com/who -H 'X-Forwarded-For: 192.0.2.1' -H 'SCRIPT_NAME: /forged' " +
   "-H 'X-Forwarded-Ssl: off' -H 'X-Forwarded-Protocol: https'";
@@ -85,7 +88,7 @@ async function assertNoGaps(t, shell, change) {
 async function switchRecovery(t, shell, init, isOn) {
   const { report } = await watchClients(t, shell);
   assert.deepEqual(new Set((await report()).recoverable), new Set([!isOn]));
-  await runLoop(shell, `${init}\n${inlineCode("bash flotilla/deploy", "recovery")}`);
+  await runLoop(shell, `${init}\n${inlineCode("bash flotilla/deploy", "guides/connection-state-recovery")}`);
   const { gaps, recoveries, recoverable } = await report();
   await shell.paste("kill $!; wait $! || true");
   assert.deepEqual(new Set(recoverable), new Set([isOn]));
@@ -97,13 +100,13 @@ async function switchRecovery(t, shell, init, isOn) {
 }
 
 describe(
-  "docs/production.md leads from three empty machines to production",
+  "docs/operations/deploying-with-systemd.md leads from three empty machines to production",
   { skip: obstacle(), concurrency: 2 },
   () => {
     test("for Node.js", { concurrency: 1 }, async (t) => {
       const shell = openShell(t);
       const { paste, eventually, shows, write } = shell;
-      write("app.js", blocks("node", "js")[0]);
+      write("app.js", blocks("getting-started/nodejs", "js")[0]);
       await paste("npm init --yes; rm flotilla-node-*.tgz; flotilla init --recovery");
       await npmInstall(shell, "socket.io@4.8 ./flotilla-socket.io-*.tgz");
       await paste(INIT_ON_ALL + ADD_NODE_APP + "touch flotilla/app/old-page.html");
@@ -117,7 +120,12 @@ describe(
 
       await installFirst(shell);
       await t.test("one deploy turns recovery off, and no client recovers with a gap", async () => {
-        const recoveries = await switchRecovery(t, shell, inlineCode("flotilla init --no", "recovery"), false);
+        const recoveries = await switchRecovery(
+          t,
+          shell,
+          inlineCode("flotilla init --no", "guides/connection-state-recovery"),
+          false,
+        );
         assert.ok(recoveries > 0, "no client has recovered beside a node without recovery");
       });
       await t.test("one deploy turns recovery on, and no client recovers with a gap", () =>
@@ -217,7 +225,7 @@ describe(
       });
 
       await t.test("the runbook brings back a node with damaged data, whose directory is a link", async () => {
-        const runbook = page("runbook");
+        const runbook = page("operations/runbook");
         const onSecond = (commands) => paste(`ssh root@10.0.0.2 bash -e <<'END'\n${commands}\nEND`);
         await onSecond("test -L /var/lib/flotilla; systemctl stop flotilla");
         assert.ok(JSON.parse(await onSecond(/flotilla inspect .*/.exec(runbook)[0])).index > 0);
@@ -319,7 +327,7 @@ async def who(scope, receive, send):
         await send({"type": "http.response.body", "body": f"{scope['scheme']} {scope['client'][0]}".encode()})
 app.other_asgi_app = who
 `;
-      write("main.py", blocks("python", "python")[0] + who);
+      write("main.py", blocks("getting-started/python", "python")[0] + who);
       write("requirements.txt", "uvicorn");
       await pipDownload(shell, "uvicorn gunicorn flask-socketio");
       await paste(`${INIT_ON_ALL}${ADD_PYTHON_APP}${TURN_RECOVERY_ON}\ntouch flotilla/app/old-page.html`);

@@ -1,4 +1,4 @@
-// Pastes the commands of docs/second-month.md into a shell, unchanged.
+// Pastes the commands of docs/operations/deploying-with-systemd.md#routine-tasks into a shell, unchanged.
 // The machines begin with the last release, and with the files of its `init`.
 
 import assert from "node:assert/strict";
@@ -7,6 +7,7 @@ import { NEWEST_RELEASE, releasedProgram } from "../../../workers/test/lib/relea
 import { obstacle, openShell } from "./computer.mjs";
 import {
   INIT_ON_ALL,
+  ROUTINE_TASKS,
   blocks,
   npmInstall,
   onAll,
@@ -17,11 +18,8 @@ import {
   watchClients,
 } from "./guide.mjs";
 
-const [, ADD_APP] = blocks("production", "sh");
-const [CI, ROLL_BACK, ROOT_KEY, RENEW, REPLACE, ROTATE, UPGRADE, DOWNGRADE, FINISH_UPGRADE, REMOVE] = blocks(
-  "second-month",
-  "sh",
-);
+const [, ADD_APP] = blocks("operations/deploying-with-systemd", "sh");
+const [CI, ROLL_BACK, ROOT_KEY, RENEW, REPLACE, ROTATE, UPGRADE, DOWNGRADE, FINISH_UPGRADE, REMOVE] = ROUTINE_TASKS;
 const SCP_LOOP = onAll("scp -r flotilla root@$N: && ssh root@$N flotilla/install || break");
 
 const ready = (count) => Array(count).fill("is ready");
@@ -33,7 +31,7 @@ const stepsIn = (printed) => printed.split("The machines have changed")[1].match
 /** Leaves the new program in the `PATH`, and the new package in the project's folder. */
 async function installRelease(shell, program) {
   const { paste, write } = shell;
-  write("app.js", blocks("node", "js")[0]);
+  write("app.js", blocks("getting-started/nodejs", "js")[0]);
   await paste("npm init --yes");
   await npmInstall(shell, "socket.io@4.8 ./flotilla-socket.io-*.tgz");
   // The machines' caches must lack these.
@@ -43,7 +41,7 @@ async function installRelease(shell, program) {
   await runLoop(shell, SCP_LOOP, ["is set up", "is set up", "is ready"]);
 }
 
-test("docs/second-month.md works as printed", { skip: obstacle() }, async (t) => {
+test("docs/operations/deploying-with-systemd.md works as printed", { skip: obstacle() }, async (t) => {
   const program = releasedProgram(t, NEWEST_RELEASE);
   if (!program) return;
   const shell = openShell(t);

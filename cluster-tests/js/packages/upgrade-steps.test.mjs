@@ -1,14 +1,24 @@
-// Follows the changelog's upgrade steps and the commands of docs/second-month.md, while clients send.
+// Follows the changelog's upgrade steps and the commands of docs/operations/deploying-with-systemd.md#routine-tasks, while clients send.
 // The machines begin with the folder, the program and the worker package of the last release.
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { NEWEST_RELEASE, RELEASES, hasSources, releasedProgram } from "../../../workers/test/lib/releases.mjs";
 import { obstacle, openShell, path } from "./computer.mjs";
-import { INIT_ON_ALL, blocks, npmInstall, onAll, packRelease, runLoop, status, watchClients } from "./guide.mjs";
+import {
+  INIT_ON_ALL,
+  ROUTINE_TASKS,
+  blocks,
+  npmInstall,
+  onAll,
+  packRelease,
+  runLoop,
+  status,
+  watchClients,
+} from "./guide.mjs";
 
-const [, ADD_APP, , INSTALL, , , DEPLOY_APP] = blocks("production", "sh");
-const [UPGRADE, DOWNGRADE, FINISH_UPGRADE] = blocks("second-month", "sh").slice(6);
+const [, ADD_APP, , INSTALL, , , DEPLOY_APP] = blocks("operations/deploying-with-systemd", "sh");
+const [UPGRADE, DOWNGRADE, FINISH_UPGRADE] = ROUTINE_TASKS.slice(6);
 /** `init` writes a `.new` file only beside an edited one. */
 const EDIT = "sed -i 's/timeout server 90s/timeout server 120s/' flotilla/haproxy.cfg";
 const MERGE = `flotilla init; for file in $(find flotilla -maxdepth 1 -name '*.new'); do mv $file \${file%.new}; done; ${EDIT}`;
@@ -19,7 +29,7 @@ const WORKERS = { "--app-on all": 3, "--app-on 10.0.0.1": 1, "--shared-state": 3
 const ready = (count) => Array(count).fill("is ready");
 
 async function addReleasedWorker(shell) {
-  shell.write("app.js", blocks("node", "js")[0]);
+  shell.write("app.js", blocks("getting-started/nodejs", "js")[0]);
   await shell.paste(`git -C ${path("../../..")} archive --prefix=package/ ${RELEASES[NEWEST_RELEASE]}:workers/node |
       gzip > flotilla-socket.io-${NEWEST_RELEASE}.tgz
     npm init --yes; ${onAll("ssh root@$N touch /run/flotilla-app.supervised")}`);

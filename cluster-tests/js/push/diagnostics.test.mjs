@@ -1,4 +1,4 @@
-// docs/troubleshooting.md#my-message-does-not-arrive: the commands `explain` and `watch`, the call `rooms`, `count`, and the log of `dev`.
+// docs/operations/troubleshooting.md#my-message-does-not-arrive: the commands `explain` and `watch`, the call `rooms`, `count`, and the log of `dev`.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";

@@ -233,7 +233,7 @@ test("the name of a namespace stays in its line of the log", async (t) => {
 });
 
 test("the samples of the manual guard all namespaces, and let another origin poll", async (t) => {
-  const [guide, production] = ["push", "production"].map((page) => readFileSync(path(`../docs/${page}.md`), "utf8"));
+  const [guide, production] = ["reference/http-api", "operations/deploying-with-systemd"].map((page) => readFileSync(path(`../docs/${page}.md`), "utf8"));
   const samples = [...`${guide}${production}`.matchAll(/^(?:auth\.)?namespaces = (.*)$/gm)].map(([, list]) => list);
   assert.deepEqual([...new Set(samples)], ['["*"]']);
   const [, origins] = /^cors_origins = (.*)$/m.exec(guide);

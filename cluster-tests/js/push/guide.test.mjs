@@ -1,4 +1,4 @@
-// docs/push.md and docs/authentication.md, as a newcomer follows them. Only the ports differ.
+// docs/reference/http-api.md and docs/guides/token-authentication.md, as a newcomer follows them. Only the ports differ.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -10,8 +10,8 @@ import { promisify } from "node:util";
 import { FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
 import { openBrowser } from "../../../workers/test/lib/pages.mjs";
 
-const GUIDE = readFileSync(path("../docs/push.md"), "utf8");
-const AUTHENTICATION = readFileSync(path("../docs/authentication.md"), "utf8");
+const GUIDE = readFileSync(path("../docs/reference/http-api.md"), "utf8");
+const AUTHENTICATION = readFileSync(path("../docs/guides/token-authentication.md"), "utf8");
 const blocks = (language, page = GUIDE) => [...page.matchAll(new RegExp(`^\`\`\`${language}\\n(.*?)^\`\`\``, "gms"))].map(([, text]) => text);
 
 describe("the guide to push", () => {

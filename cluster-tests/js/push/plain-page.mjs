@@ -5,8 +5,9 @@ import { path } from "../../../workers/test/lib/cluster.mjs";
 import { open } from "./push.mjs";
 
 const manual = (name) => readFileSync(path(`../docs/${name}.md`), "utf8");
-const SAMPLES = [...manual("clients").matchAll(/^```js\n(.*?)^```/gms)].map(([, code]) => code);
-const option = (name) => Number(new RegExp(`\`${name}: (\\d+)\``).exec(manual("webhooks"))[1]);
+const [, SECTION] = manual("guides/client-libraries").split("\n## Pages without the client package\n");
+const SAMPLES = [...SECTION.matchAll(/^```js\n(.*?)^```/gms)].map(([, code]) => code);
+const option = (name) => Number(new RegExp(`\`${name}: (\\d+)\``).exec(manual("guides/webhooks"))[1]);
 
 /** The options that the manual gives to a client whose events must not be lost. */
 export const RETRY_OPTIONS = { retries: option("retries"), ackTimeout: option("ackTimeout") };

@@ -1,4 +1,4 @@
-// docs/presence.md and docs/webhooks.md, as a newcomer follows them, with `flotilla dev` and on three nodes. Only the ports and the timeouts differ.
+// docs/guides/presence.md and docs/guides/webhooks.md, as a newcomer follows them, with `flotilla dev` and on three nodes. Only the ports and the timeouts differ.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -20,16 +20,16 @@ function blocks(page, language) {
   return [...found].map(([, text]) => text);
 }
 
-const [SETTINGS] = blocks("webhooks", "toml");
+const [SETTINGS] = blocks("guides/webhooks", "toml");
 /** The page's commands carry no key. */
-const PRODUCTION = blocks("push", "toml")[0].replace(/^keys_file = .*$/m, "");
-const [START_NODE, START_BACKEND, PRINT_PAGES, RESET] = blocks("webhooks", "sh");
-const ASK_FOR_FRIENDS = blocks("presence", "sh")[0];
+const PRODUCTION = blocks("reference/http-api", "toml")[0].replace(/^keys_file = .*$/m, "");
+const [START_NODE, START_BACKEND, PRINT_PAGES, RESET] = blocks("guides/webhooks", "sh");
+const ASK_FOR_FRIENDS = blocks("guides/presence", "sh")[0];
 const example = (file) => readFileSync(path(`../docs/examples/${file}`), "utf8");
 const BACKEND = example("backend.php");
-const [MAIL] = blocks("webhooks", "php");
-const [ONLINE] = blocks("presence", "php");
-const [PUSH] = /^.*?^}\n/ms.exec(blocks("push", "php")[0]);
+const [MAIL] = blocks("guides/webhooks", "php");
+const [ONLINE] = blocks("guides/presence", "php");
+const [PUSH] = /^.*?^}\n/ms.exec(blocks("reference/http-api", "php")[0]);
 const [SAMPLE_SECRET] = /whsec_\w+/.exec(SETTINGS);
 /** Replaces the sample in production. */
 const SECRET = `whsec_${randomBytes(32).toString("hex")}`;
@@ -199,8 +199,8 @@ describe("the guide to presence", () => {
 
   test("pages show who is online without a backend", async (t) => {
     const folder = new Folder(t);
-    await folder.startDevNode(blocks("presence", "toml")[0]);
-    folder.write("index.html", blocks("webhooks", "html")[0]);
+    await folder.startDevNode(blocks("guides/presence", "toml")[0]);
+    folder.write("index.html", blocks("guides/webhooks", "html")[0]);
     const context = await open(t);
     const pages = await Promise.all((await folder.pages()).map((address) => visit(context, address)));
     for (const page of pages) await shows(page, "#online", /^2 online: Ann, Bob$/);
@@ -209,7 +209,7 @@ describe("the guide to presence", () => {
   test("with flotilla dev, pages, PHP and the webhook show who is online", async (t) => {
     const folder = new Folder(t);
     await folder.startDevNode();
-    folder.write("index.html", blocks("webhooks", "html")[0]);
+    folder.write("index.html", blocks("guides/webhooks", "html")[0]);
     folder.write("backend.php", BACKEND);
     folder.write("push.php", PUSH);
     folder.write("online.php", ONLINE);
@@ -227,7 +227,7 @@ describe("the guide to presence", () => {
       const folder = new Folder(t);
       // As during a change of the secret.
       await folder.startNodes({ "presence.grace": "1s", "webhook.secrets": `${OTHER_SECRET},${SECRET}` });
-      folder.write("index.html", blocks("webhooks", "html")[0]);
+      folder.write("index.html", blocks("guides/webhooks", "html")[0]);
       folder.write(file, example(file));
       if (build) await folder.run(...build);
       const backend = await folder.startBackend(command);
@@ -285,7 +285,7 @@ describe("the guide to presence", () => {
     const folder = new Folder(t);
     await folder.startNodes({ "presence.grace": "1h", "webhook.events": "say,inbox,read" });
     let patched = BACKEND;
-    for (const hunk of blocks("webhooks", "diff")[0].split(" …\n")) {
+    for (const hunk of blocks("guides/webhooks", "diff")[0].split(" …\n")) {
       const lines = hunk.replace(/^./gm, "");
       const [anchor] = /.*\n/.exec(lines);
       assert.ok(BACKEND.includes(anchor), anchor);
@@ -295,7 +295,7 @@ describe("the guide to presence", () => {
     folder.write("mail.php", MAIL);
     folder.write("push.php", PUSH);
     folder.write("send.php", `${/^.*?^}\n/ms.exec(BACKEND)[0]}require 'mail.php';\nsend_mail($argv[1], $argv[2]);\n`);
-    folder.write("index.html", blocks("webhooks", "html")[0].replace("</script>", () => `${blocks("webhooks", "js")[0]}</script>`));
+    folder.write("index.html", blocks("guides/webhooks", "html")[0].replace("</script>", () => `${blocks("guides/webhooks", "js")[0]}</script>`));
     await folder.startBackend();
     const send = (user, text) => folder.run("php", "send.php", user, text);
     const [node] = folder.nodes;

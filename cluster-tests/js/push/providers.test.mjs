@@ -1,4 +1,4 @@
-// The settings of docs/providers.md, with tokens and keys of each provider's shape, and the troubles of key sets.
+// The settings of docs/guides/identity-providers.md, with tokens and keys of each provider's shape, and the troubles of key sets.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -16,7 +16,7 @@ import { FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
 import { until, within } from "../lib/until.mjs";
 import { ok, open, start } from "./push.mjs";
 
-const MANUAL = readFileSync(path("../docs/providers.md"), "utf8");
+const MANUAL = readFileSync(path("../docs/guides/identity-providers.md"), "utf8");
 const BLOCKS = Object.fromEntries([...MANUAL.matchAll(/^### (.*?)$.*?^```toml\n(.*?)^```/gms)].map(([, name, block]) => [name, block]));
 
 const SIGNING_KEY = randomUUID();

@@ -17,7 +17,7 @@ const PUBLISH = {
   "publish.keys": "name",
   "publish.rate": 1000,
 };
-const MANUAL = readFileSync(path("../docs/client-events.md"), "utf8");
+const MANUAL = readFileSync(path("../docs/guides/client-to-client-events.md"), "utf8");
 const [WITH_PACKAGE, WITHOUT_PACKAGE] = [...MANUAL.matchAll(/^```js\n(.*?)^```/gms)].map(([, code]) => code);
 
 const ends = [];

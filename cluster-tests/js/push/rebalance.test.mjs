@@ -1,4 +1,4 @@
-// docs/deploy.md#rebalancing, with real nodes and clients. Unit tests have the decisions for other balancers and sizes.
+// docs/operations/cluster-management.md#rebalancing, with real nodes and clients. Unit tests have the decisions for other balancers and sizes.
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";

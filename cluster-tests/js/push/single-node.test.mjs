@@ -1,4 +1,4 @@
-// A single node keeps its data through a damaged snapshot, and through the backup of docs/deploy.md.
+// A single node keeps its data through a damaged snapshot, and through the backup of docs/operations/cluster-management.md.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -9,7 +9,9 @@ import { setTimeout as delay } from "node:timers/promises";
 import { FLOTILLA, path, startCluster } from "../../../workers/test/lib/cluster.mjs";
 import { SETTINGS, ok } from "./push.mjs";
 
-const GUIDE = readFileSync(path("../docs/deploy.md"), "utf8").split("### Back up a single node")[1];
+const GUIDE = readFileSync(path("../docs/operations/cluster-management.md"), "utf8").split(
+  "### Back up a single node",
+)[1];
 const [BACK_UP, RESTORE] = GUIDE.split("```sh\n")
   .slice(1)
   .map((text) => text.split("```")[0]);

@@ -1,4 +1,4 @@
-// The quick start of docs/push.md on three nodes, with a client in Node.js. Only the ports differ.
+// The quick start of docs/reference/http-api.md on three nodes, with a client in Node.js. Only the ports differ.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -9,7 +9,7 @@ import { test } from "node:test";
 import { promisify } from "node:util";
 import { FLOTILLA, Process, path } from "../../../workers/test/lib/cluster.mjs";
 
-const GUIDE = readFileSync(path("../docs/push.md"), "utf8");
+const GUIDE = readFileSync(path("../docs/reference/http-api.md"), "utf8");
 const [START, GET_TOKEN, EMIT] = [...GUIDE.matchAll(/^```sh\n(.*?)^```/gms)].map(([, text]) => text);
 const [INIT, DEV] = START.split("\n");
 const CLIENT = `${/^TOKEN=.*/m.exec(GET_TOKEN)[0]}

@@ -1,4 +1,4 @@
-// docs/troubleshooting.md: makes each mistake, and compares the page's texts with what the client, curl and the log say.
+// docs/operations/troubleshooting.md: makes each mistake, and compares the page's texts with what the client, curl and the log say.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -19,7 +19,7 @@ import { SECRET, SETTINGS, ok, open, start, tokenFor } from "./push.mjs";
 
 /** @typedef {import("node:test").TestContext} Context */
 
-const [PAGE] = readFileSync(path("../docs/troubleshooting.md"), "utf8").split("\n## Why was a client disconnected?");
+const [PAGE] = readFileSync(path("../docs/operations/troubleshooting.md"), "utf8").split("\n## Why was a client disconnected?");
 const [LOG_FLAG, CURL, TOKEN_CHECK] = [...PAGE.matchAll(/^```sh\n(.*)\n```/gm)].map(([, text]) => text);
 const LOG = { "log.filter": LOG_FLAG.replace("--log ", "") };
 const POLLING = { transports: ["polling", "websocket"] };

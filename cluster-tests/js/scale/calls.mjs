@@ -112,7 +112,7 @@ export function narrowCalls(site) {
   return Object.fromEntries(Object.entries(callers).flatMap(([caller, of]) => Object.entries(of(site)).map(([name, run]) => [`${caller}: ${name}`, run])));
 }
 
-/** The calls that visit every socket, as docs/limits.md says. Each runs once, in this order. @param {Site} site @returns {Calls} */
+/** The calls that visit every socket, as docs/reference/limits.md says. Each runs once, in this order. @param {Site} site @returns {Calls} */
 export function wideCalls(site) {
   const { push, size } = site;
   return {

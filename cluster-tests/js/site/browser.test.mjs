@@ -38,38 +38,38 @@ async function openSearch(t) {
 
 test("the search finds settings, metrics, error codes and types, also by a part of the name", async (t) => {
   const page = await openSearch(t);
-  await search(page, "gateway.placement", "docs/settings.html");
-  await search(page, "max_data_bytes", "docs/settings.html");
-  await search(page, "flotilla_connections_closed_total", "docs/metrics.html");
-  await search(page, "connections_closed", "docs/metrics.html");
-  await search(page, "BadToken", "docs/troubleshooting.html");
+  await search(page, "gateway.placement", "docs/reference/configuration.html");
+  await search(page, "max_data_bytes", "docs/reference/configuration.html");
+  await search(page, "flotilla_connections_closed_total", "docs/reference/metrics.html");
+  await search(page, "connections_closed", "docs/reference/metrics.html");
+  await search(page, "BadToken", "docs/operations/troubleshooting.html");
   await search(page, "TooManyRevocations", "docs/http-api.html");
   await search(page, "FullConfig", "docs/rust-api.html");
-  await search(page, "load balancer", "docs/balancer.html");
+  await search(page, "load balancer", "docs/operations/load-balancing.html");
 });
 
 /** Words that readers know from other servers, and the page that explains each. */
 const USUAL_TERMS = {
-  authentication: "authentication",
-  backpressure: "settings",
-  backup: "deploy",
-  benchmark: "when-to-choose",
-  configuration: "settings",
-  "environment variables": "workers",
-  failover: "how-it-works",
-  "graceful shutdown": "deploy",
-  "health check": "deploy",
-  "high availability": "deploy",
-  "horizontal scaling": "how-it-works",
-  "key rotation": "authentication",
-  liveness: "deploy",
-  "message ordering": "guarantees",
-  monitoring: "runbook",
-  "rate limiting": "settings",
-  retry: "push",
-  "rolling upgrade": "upgrading",
-  "sticky sessions": "balancer",
-  "zero downtime": "worker-deployments",
+  authentication: "guides/token-authentication",
+  backpressure: "reference/configuration",
+  backup: "operations/cluster-management",
+  benchmark: "getting-started/comparison-with-alternatives",
+  configuration: "reference/configuration",
+  "environment variables": "concepts/workers",
+  failover: "concepts/how-it-works",
+  "graceful shutdown": "operations/cluster-management",
+  "health check": "operations/cluster-management",
+  "high availability": "operations/cluster-management",
+  "horizontal scaling": "concepts/how-it-works",
+  "key rotation": "guides/token-authentication",
+  liveness: "operations/cluster-management",
+  "message ordering": "concepts/delivery-guarantees",
+  monitoring: "operations/runbook",
+  "rate limiting": "reference/configuration",
+  retry: "reference/http-api",
+  "rolling upgrade": "operations/upgrading",
+  "sticky sessions": "operations/load-balancing",
+  "zero downtime": "guides/zero-downtime-deploys",
 };
 
 test("the search finds each topic by its usual name", async (t) => {
@@ -79,8 +79,8 @@ test("the search finds each topic by its usual name", async (t) => {
 
 test("a result of the search shows its row of a long table", async (t) => {
   const page = await openSearch(t);
-  await (await search(page, "gateway.max_data_bytes", "docs/settings.html")).click();
-  await page.waitForURL(/settings\.html/);
+  await (await search(page, "gateway.max_data_bytes", "docs/reference/configuration.html")).click();
+  await page.waitForURL(/configuration\.html/);
   const box = () => page.locator("main td mark").first().boundingBox();
   const isOnScreen = ({ y }) => y > 0 && y < page.viewportSize().height;
   await until("the row on the screen", async () => isOnScreen(await box()), box);
@@ -88,11 +88,11 @@ test("a result of the search shows its row of a long table", async (t) => {
 
 test("links lead from the Rust guide to rustdoc, and back", async (t) => {
   const page = await (await open(t)).newPage();
-  await page.goto(address("docs/getting-started.html"));
+  await page.goto(address("docs/getting-started/rust.html"));
   await page.getByRole("link", { name: "Open rustdoc" }).click();
   await page.waitForURL(address("rustdoc/flotilla/index.html"));
   await page.getByRole("link", { name: "Back to the manual" }).click();
-  await page.waitForURL(address("docs/getting-started.html"));
+  await page.waitForURL(address("docs/getting-started/rust.html"));
 });
 
 test("each page fits a phone, has no button that runs code, and loads without an error", async (t) => {

@@ -1,4 +1,4 @@
-// Measures the memory of live connections for docs/sizing.md. The arguments are setups, such as `workers+tls`.
+// Measures the memory of live connections for docs/operations/capacity-planning.md. The arguments are setups, such as `workers+tls`.
 // All clients connect to one follower, so the other follower shows the cost of the replicated state alone.
 
 import { setTimeout as delay } from "node:timers/promises";

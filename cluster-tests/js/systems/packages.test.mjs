@@ -35,7 +35,9 @@ test("a lock file from Windows installs the program for Linux", () => {
 });
 
 test("the production guide copies no program with the application, which still installs", () => {
-  const [copy] = readFileSync(join(ROOT, "docs/production.md"), "utf8").match(/^cp -R app\.js .*/m);
+  const [copy] = readFileSync(join(ROOT, "docs/operations/deploying-with-systemd.md"), "utf8").match(
+    /^cp -R app\.js .*/m,
+  );
   const folder = project();
   const app = join(folder, "flotilla/app");
   shell(folder, `npm ${printed("npm")}`, OFFLINE);

@@ -1,4 +1,4 @@
-// docs/tutorial.md and the README's first run, as a reader follows them. UPDATE_SCREENSHOT=1 renews their pictures.
+// docs/getting-started/tutorial.md and the README's first run, as a reader follows them. UPDATE_SCREENSHOT=1 renews their pictures.
 
 import assert from "node:assert/strict";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
@@ -10,7 +10,7 @@ import { openBrowser } from "../../../workers/test/lib/pages.mjs";
 import { until } from "../lib/until.mjs";
 import { Reader } from "./reader.mjs";
 
-const TUTORIAL = readFileSync(path("../docs/tutorial.md"), "utf8");
+const TUTORIAL = readFileSync(path("../docs/getting-started/tutorial.md"), "utf8");
 const README = readFileSync(path("../README.md"), "utf8");
 const IS_SCREENSHOT = process.env.UPDATE_SCREENSHOT === "1";
 const KILL = /kill -9 \d+/;
@@ -49,7 +49,7 @@ async function pictureOfTab(tab, name) {
   const content = `html { border: 1px solid #aab; padding: 8px 8px 0 }
     #ticks > :nth-child(n + ${shown + 1}) { display: none }`;
   const style = await tab.addStyleTag({ content });
-  await tab.locator("html").screenshot({ path: path(`../docs/${name}.png`) });
+  await tab.locator("html").screenshot({ path: path(`../docs/images/${name}.png`) });
   await style.evaluate((element) => element.remove());
 }
 
@@ -58,7 +58,7 @@ async function pictureOfStatus(page, name, last) {
   if (!IS_SCREENSHOT) return;
   const { y, height } = await page.locator(last).boundingBox();
   const clip = { x: 0, y: 0, width: page.viewportSize().width, height: y + height + 20 };
-  await page.screenshot({ path: path(`../docs/${name}.png`), clip, animations: "disabled" });
+  await page.screenshot({ path: path(`../docs/images/${name}.png`), clip, animations: "disabled" });
 }
 
 /**

@@ -254,7 +254,7 @@ fn recoveries_wait_for_old_sockets_that_the_asked_side_does_not_see() {
     }
 }
 
-/// If this case no longer occurs, remove the excuse, and the limit in `docs/worker-failures.md`.
+/// If this case no longer occurs, remove the excuse, and the limit in `docs/concepts/worker-failures.md`.
 #[test]
 fn only_a_refused_leader_lets_an_end_follow_its_recovery() {
     // The odd seeds have the handover `reconnect`.

@@ -1,4 +1,4 @@
-# Values of the chart. docs/kubernetes.md says how to install it.
+# Values of the chart. docs/operations/docker-and-kubernetes.md says how to install it.
 
 # The names of all objects begin with the name of the release, which suits a chart that is installed alone. In a parent
 # chart, set one of these two before the first installation. An installed cluster cannot be renamed.
@@ -24,15 +24,15 @@ voters: 3
 # The content of your project's settings file: --set-file settingsFile=flotilla/settings.toml
 settingsFile: ""
 
-# Settings of docs/settings.md, nested or with dots in their keys. They override settingsFile, but the two defaults
+# Settings of docs/reference/configuration.md, nested or with dots in their keys. They override settingsFile, but the two defaults
 # below do not. The chart itself sets node.name and the addresses.
 # It writes secret settings, such as session.secrets, into a Secret.
 # Put identifiers such as auth.audience in quotes: Helm rounds long numbers, and reads 0123 as an octal number.
 #   apps: push      for a backend that uses HTTP
 #   apps: gateway   for workers that you deploy yourself
-#   presence: {rooms: ["user:*"], notify: webhook}      for who is online: docs/kubernetes.md#presence
+#   presence: {rooms: ["user:*"], notify: webhook}      for who is online: docs/operations/docker-and-kubernetes.md#presence
 #   webhook: {url: "http://shop/flotilla"}              the chart generates its secret
-#   cluster: {rebalance_after: 1m}                      moves clients to new and restarted pods: docs/deploy.md#rebalancing
+#   cluster: {rebalance_after: 1m}                      moves clients to new and restarted pods: docs/operations/cluster-management.md#rebalancing
 settings:
   # Until all load balancers know that the node is stopping.
   drain_delay: 5s
@@ -45,10 +45,10 @@ args: []
 terminationGracePeriodSeconds: 45
 
 # cluster.secret and admin.token. `helm install` generates them if you give none, and `helm upgrade` keeps them.
-# A change of clusterSecret takes two upgrades: docs/kubernetes.md#change-a-secret
+# A change of clusterSecret takes two upgrades: docs/operations/docker-and-kubernetes.md#change-a-secret
 clusterSecret: ""
 adminToken: ""
-# Or name a Secret of your own, with the keys in docs/kubernetes.md#secrets. Argo CD and `helm template` generate none.
+# Or name a Secret of your own, with the keys in docs/operations/docker-and-kubernetes.md#secrets. Argo CD and `helm template` generate none.
 existingSecret: ""
 
 # The HTTP API for backends, beside any application. `apps: push` switches it on, too.
@@ -157,7 +157,7 @@ tls:
     secretName: ""
 
 storage:
-  # Installed volumes keep their size: docs/kubernetes.md#enlarge-the-volumes
+  # Installed volumes keep their size: docs/operations/docker-and-kubernetes.md#enlarge-the-volumes
   size: 2Gi
   # By default the storage class of the Kubernetes cluster.
   className: ""

@@ -1,4 +1,4 @@
-//! Holds the tables in docs/settings.md to the declarations. With `UPDATE_MANUAL=1`, writes them.
+//! Holds the tables in docs/reference/configuration.md to the declarations. With `UPDATE_MANUAL=1`, writes them.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use super::setting::{self, Setting};
 use super::table::SETTINGS;
 use super::{Args, FullConfig};
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/settings.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/configuration.md");
 const HEAD: &str = "| Key | Default | Flag | Meaning | Bounds |\n| --- | --- | --- | --- | --- |\n";
 const MARK: &str = "<!-- A test writes these tables from node/src/config/table.rs. -->\n";
 

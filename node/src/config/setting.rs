@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The key then works in the file, as a variable and with `--set`, and `flotilla settings` lists it.
-//! `config/manual_tests.rs` writes its row into docs/settings.md. The parts after the field's path
+//! `config/manual_tests.rs` writes its row into docs/reference/configuration.md. The parts after the field's path
 //! set fields of [`Setting`].
 
 use serde_json::Value as Json;

@@ -13,14 +13,14 @@ settings! {
     "apps" => base.apps, listed = list_apps;
     /// Directory for the log, the snapshots and `addresses.json`. Each node needs its own
     "data_dir" => base.data_dir;
-    /// Time for load balancers to notice that [the node stops](deploy.md#stopping-a-node)
+    /// Time for load balancers to notice that [the node stops](../operations/cluster-management.md#stopping-a-node)
     "drain_delay" => base.drain_delay, bounds = "up to 1 day";
     /// Time limit for a graceful shutdown, counted from the end of `drain_delay`
     "drain_timeout" => base.drain_timeout, bounds = "up to 1 day";
     /// Connections that a shutdown closes in a second. By default, they close evenly over half of
     /// `drain_timeout`
     "drain_rate" => base.drain_rate, bounds = "1 to 1000000";
-    /// A shutdown waits for [Rust handlers and your HTTP server](server-api/axum.md#shutdown)
+    /// A shutdown waits for [Rust handlers and your HTTP server](../rust/axum.md#shutdown)
     "drain_handlers" => drain_handlers;
 
     /// Name of the node in logs. Give each node another name
@@ -36,20 +36,20 @@ settings! {
     /// Address for clients
     "listen.address" => base.listen.address, port = Some(3001);
     /// How long an HTTP connection may be idle. [Longer than at the load
-    /// balancer](balancer.md#idle-connections)
+    /// balancer](../operations/load-balancing.md#idle-connections)
     "listen.keep_alive" => base.listen.keep_alive,
         bounds = "up to 1 day";
     /// Addresses or networks of proxies that must send the [PROXY protocol](#proxy-protocol), or
     /// `true` for everybody
     "listen.proxy_protocol" => base.listen.proxy_protocol;
-    /// Files in PEM for [TLS with clients](encryption.md#tls-for-clients). Without them, clients
+    /// Files in PEM for [TLS with clients](../operations/security-and-tls.md#tls-for-clients). Without them, clients
     /// use `http` and `ws`
     "listen.tls" => base.listen.tls,
         bounds = "both or none";
 
     /// Address for metrics and probes. Keep it private
     "admin.address" => base.admin.address, bounds = "not `listen.address`", port = Some(4001);
-    /// Needed for requests that [change something](encryption.md#who-may-use-the-admin-port) at the
+    /// Needed for requests that [change something](../operations/security-and-tls.md#who-may-use-the-admin-port) at the
     /// admin port
     "admin.token" => base.admin.token,
         bounds = "16 to 256 printable ASCII characters, no spaces";
@@ -72,7 +72,7 @@ settings! {
     /// include the node itself
     "cluster.seeds" => base.cluster.seeds,
         bounds = "at least one if `cluster.bootstrap_expect` is more than 1";
-    /// Number of nodes that [form a new cluster](deploy.md#form-a-cluster). The same on every node
+    /// Number of nodes that [form a new cluster](../operations/cluster-management.md#form-a-cluster). The same on every node
     "cluster.bootstrap_expect" => base.cluster.bootstrap_expect,
         bounds = "1 to 64",
         default = "1; none if a seed is a DNS name",
@@ -85,27 +85,27 @@ settings! {
     "cluster.stall_grace" => base.cluster.stall_grace,
         bounds = "`1ms` to `1h`",
         is_valid = |config| (Duration::from_millis(1)..=Duration::from_hours(1)).contains(&config.base.cluster.stall_grace);
-    /// A node that [reaches no majority](guarantees.md#a-node-is-unhealthy) of the voters for this long
+    /// A node that [reaches no majority](../concepts/delivery-guarantees.md#a-node-is-unhealthy) of the voters for this long
     /// closes its connections
     "cluster.isolation_timeout" => base.cluster.isolation_timeout,
         bounds = "`1s` to 1 day, or `never`",
         is_valid = |config| config.base.cluster.isolation_timeout.is_none_or(|it| (1..=86_400).contains(&it.as_secs()));
-    /// The cluster [moves clients](deploy.md#rebalancing) when its nodes have had uneven numbers of
+    /// The cluster [moves clients](../operations/cluster-management.md#rebalancing) when its nodes have had uneven numbers of
     /// connections for this long. The same on every node
     "cluster.rebalance_after" => base.cluster.rebalance_after,
         bounds = "`1s` to 1 day",
         default = "never",
         is_valid = |config| config.base.cluster.rebalance_after.is_none_or(|it| (1..=86_400).contains(&it.as_secs()));
-    /// Highest [feature level](upgrading.md#feature-levels) that the node agrees to
+    /// Highest [feature level](../operations/upgrading.md#feature-levels) that the node agrees to
     "cluster.max_feature_level" => base.cluster.max_feature_level,
         bounds = "from 11",
         default = "newest";
-    /// Random secret for [encryption between nodes](encryption.md#between-nodes), the same on every
+    /// Random secret for [encryption between nodes](../operations/security-and-tls.md#between-nodes), the same on every
     /// node. Use `flotilla secret`: a passphrase can be guessed. A list of two while it is replaced
     "cluster.secret" => base.cluster.secret, bounds = "from 32 characters";
     /// Files in PEM for encryption between nodes, in place of `cluster.secret`
     "cluster.tls" => base.cluster.tls, bounds = "all or none";
-    /// Allow links [without encryption](encryption.md#without-encryption) beyond loopback. Everyone
+    /// Allow links [without encryption](../operations/security-and-tls.md#without-encryption) beyond loopback. Everyone
     /// who reaches `cluster.address` can then read and change all data
     "cluster.allow_plain" => base.cluster.allow_plain;
 
@@ -143,11 +143,11 @@ settings! {
     "raft.gather_interval" => base.raft.gather_interval,
         bounds = "at most `raft.heartbeat_interval`";
     /// From five nodes on, large batches of emits bypass the leader as
-    /// [parcels](guarantees.md#parcels). A lower value makes more batches do so. `0`: never. `1`:
+    /// [parcels](../concepts/delivery-guarantees.md#parcels). A lower value makes more batches do so. `0`: never. `1`:
     /// always
     "raft.parcel_bytes" => base.raft.parcel_bytes;
     /// A change that is not committed in this time fails: `NoQuorum` if it was never sent, else
-    /// `Timeout`. [Large packets](guarantees.md#slow-links-and-large-packets) extend it
+    /// `Timeout`. [Large packets](../concepts/delivery-guarantees.md#slow-links-and-large-packets) extend it
     "raft.propose_timeout" => base.raft.propose_timeout, bounds = "`100ms` to `1h`";
     /// Changes that may wait to be proposed. Further ones fail with `Overloaded`
     "raft.max_queued_changes" => base.raft.max_queued_changes, bounds = "from 1";
@@ -155,7 +155,7 @@ settings! {
     "raft.max_queued_bytes" => base.raft.max_queued_bytes, bounds = "from 1048576";
     /// Log entries between two [snapshots](#snapshots)
     "raft.snapshot_interval" => base.raft.snapshot_interval, bounds = "100 to 1000000000";
-    /// A voter that is silent for this long is [replaced](deploy.md#voters-and-learners), if a
+    /// A voter that is silent for this long is [replaced](../operations/cluster-management.md#voters-and-learners), if a
     /// learner is available
     "raft.replace_voter_after" => base.raft.replace_voter_after,
         bounds = "`cluster.lease` to 30 days";
@@ -176,7 +176,7 @@ settings! {
     "engine.transports" => base.engine.transports, bounds = "at least one";
     /// The handshake offers polling clients the upgrade to WebSocket
     "engine.allow_upgrades" => base.engine.allow_upgrades;
-    /// Serve [clients of Socket.IO 2](deploy.md#clients-of-socketio-2) too
+    /// Serve [clients of Socket.IO 2](../operations/cluster-management.md#clients-of-socketio-2) too
     "engine.allow_eio3" => base.engine.allow_eio3;
     /// Origins of pages that may use polling, or `["*"]`: [CORS](#cors). Empty: no CORS headers
     "engine.cors_origins" => base.engine.cors_origins;
@@ -191,7 +191,7 @@ settings! {
     /// [Compress](#compression) WebSocket messages
     "engine.websocket_compression" => base.engine.websocket_compression;
     /// Proxies whose `X-Forwarded-…` headers the node trusts:
-    /// [balancer.md](balancer.md#client-addresses)
+    /// [operations/load-balancing.md](../operations/load-balancing.md#client-addresses)
     "engine.trust_proxy" => base.engine.trust_proxy;
 
     /// A connection that joins no namespace in this time is closed
@@ -214,7 +214,7 @@ settings! {
     /// without npm
     "socketio.client_dir" => base.socketio.client_dir, default = "the client in the program";
 
-    /// Where clients present their [session](server-api/sessions.md): `cookie`, `query`, `auth`.
+    /// Where clients present their [session](../rust/sessions.md): `cookie`, `query`, `auth`.
     /// The first match counts. Empty: one session for each connection
     "session.sources" => base.session.sources;
     /// Keys for signatures. The first signs, all verify. The same on every node
@@ -255,15 +255,15 @@ settings! {
     /// Attribute `Max-Age`. Without it the browser deletes the cookie when it closes
     "session.cookie.max_age" => base.session.cookie.max_age, bounds = "from `1s`";
 
-    /// [Connection state recovery](recovery.md) for all namespaces with replicated delivery: a
+    /// [Connection state recovery](../guides/connection-state-recovery.md) for all namespaces with replicated delivery: a
     /// table, or `true` for its defaults
     "recovery" => recovery;
     /// A table for each namespace, such as `[namespaces."/chat"]`. Its `delivery` is the [order of
-    /// delivery](guarantees.md): `replicated` by default, or `direct`. Its `recovery` is for
-    /// [this namespace alone](recovery.md#single-namespaces)
+    /// delivery](../concepts/delivery-guarantees.md): `replicated` by default, or `direct`. Its `recovery` is for
+    /// [this namespace alone](../guides/connection-state-recovery.md#single-namespaces)
     "namespaces" => base.namespaces, bounds = "`recovery` needs `replicated`";
 
-    /// What to [log](runbook.md#logs), as a filter of the Rust crate `tracing`
+    /// What to [log](../operations/runbook.md#logs), as a filter of the Rust crate `tracing`
     "log.filter" => base.log.filter;
     /// `text`, or `json` with one object a line
     "log.format" => base.log.format;
@@ -275,7 +275,7 @@ settings! {
         is_valid = |config| config.metrics.events.len() <= 100
             && config.metrics.events.iter().all(|it| (1..100).contains(&it.len()) && it != "other");
 
-    /// For the application `admin`: name with which admins [log in](encryption.md#admin-ui)
+    /// For the application `admin`: name with which admins [log in](../operations/admin-ui.md)
     "admin_ui.username" => base.admin_ui.username;
     /// Password of the admins. The same on every node
     "admin_ui.password" => base.admin_ui.password, bounds = "at least 12 characters";
@@ -289,7 +289,7 @@ settings! {
     "admin_ui.enabled" => base.admin_ui.enabled,
         listed = |config| config.base.apps.contains(&App::Admin).into();
 
-    /// For the application `gateway`: address for [workers](workers.md#nodes-for-workers)
+    /// For the application `gateway`: address for [workers](../concepts/workers.md#nodes-for-workers)
     "gateway.address" => base.gateway.address,
         bounds = "loopback, unless `gateway.keys` is set",
         port = Some(6001);
@@ -299,9 +299,9 @@ settings! {
     "gateway.redeliver" => base.gateway.redeliver;
     /// A worker that sends nothing for this long is lost. Raise it for handlers that block
     "gateway.worker_timeout" => base.gateway.worker_timeout, bounds = "at most a day";
-    /// How long a new client [waits for a worker](worker-failures.md#no-worker)
+    /// How long a new client [waits for a worker](../concepts/worker-failures.md#no-worker)
     "gateway.no_worker_timeout" => base.gateway.no_worker_timeout, bounds = "at most a day";
-    /// With the placement `single`, how long the next worker waits for [the shutdown code of the active one](worker-placement.md#saving-at-shutdown)
+    /// With the placement `single`, how long the next worker waits for [the shutdown code of the active one](../guides/stateful-and-single-process-apps.md#saving-at-shutdown)
     "gateway.save_timeout" => base.gateway.save_timeout, bounds = "at most a day";
     /// Workers with a link to this node
     "gateway.max_workers" => base.gateway.max_workers, bounds = "at least 1";
@@ -317,36 +317,36 @@ settings! {
     "gateway.max_message_bytes" => base.gateway.max_message_bytes, bounds = "at most 16 MiB";
     /// Largest `socket.data` that is kept for the next worker. Beyond it, the worker gets a warning
     "gateway.max_data_bytes" => base.gateway.max_data_bytes, bounds = "at least 1";
-    /// Which clients [must have the same worker](worker-placement.md). The same on every node
+    /// Which clients [must have the same worker](../guides/stateful-and-single-process-apps.md). The same on every node
     "gateway.placement" => base.gateway.placement,
         bounds = "`single`, `namespace`, `query:NAME` or `cookie:NAME`";
-    /// The application runs as [one process](production.md#an-application-for-one-process). Its shutdown does not wait for sleeping clients, and a second worker causes a warning
+    /// The application runs as [one process](../guides/stateful-and-single-process-apps.md#a-single-process-with-systemd). Its shutdown does not wait for sleeping clients, and a second worker causes a warning
     "gateway.one_process" => base.gateway.one_process;
-    /// Give new clients to the [workers of this node](workers.md), if it has any
+    /// Give new clients to the [workers of this node](../concepts/workers.md), if it has any
     "gateway.prefer_own_workers" => base.gateway.prefer_own_workers,
-        default = "`true` with direct delivery; otherwise [while the load is even](workers.md)";
+        default = "`true` with direct delivery; otherwise [while the load is even](../concepts/workers.md)";
 
-    /// Address of the [HTTP API for backends](push.md)
+    /// Address of the [HTTP API for backends](http-api.md)
     "push.address" => push.address,
         bounds = "loopback, unless `push.keys` is set",
         port = Some(7001),
         default = "off";
-    /// [API keys](push.md#keys) of backends: in plain text, as `sha256:<hex>`, or as a table
+    /// [API keys](http-api.md#keys) of backends: in plain text, as `sha256:<hex>`, or as a table
     "push.keys" => push.keys, bounds = "at least 16 characters of ASCII, no spaces";
     /// Largest body of a call
     "push.max_body_bytes" => push.max_body_bytes, bounds = "1 KiB to 24 MiB";
     /// Authenticated connections of backends
     "push.max_connections" => push.max_connections, bounds = "1 to 1000000";
     /// Idempotency keys of the last 5 minutes, in the whole cluster. See
-    /// [sizing](sizing.md)
+    /// [sizing](../operations/capacity-planning.md)
     "push.max_keys" => push.max_keys, bounds = "1 to 100000000";
 
-    /// Namespaces whose clients need a [token](authentication.md#tokens). `"*"` is all but that of the admin
+    /// Namespaces whose clients need a [token](../guides/token-authentication.md#tokens). `"*"` is all but that of the admin
     /// UI
     "auth.namespaces" => auth.namespaces, bounds = "not with `session.sources`";
     /// Secrets for tokens with HS256, HS384 or HS512. The first signs, all verify
     "auth.secrets" => auth.secrets, bounds = "from 32 characters";
-    /// URL or file with the public keys of an [identity provider](providers.md): a JWKS, or PEM
+    /// URL or file with the public keys of an [identity provider](../guides/identity-providers.md): a JWKS, or PEM
     "auth.jwks" => auth.jwks,
         bounds = "needs `auth.issuer` and `auth.audience`, except for a file in PEM",
         listed = |config| config.auth.jwks.as_deref().map(without_credentials).into();
@@ -363,20 +363,20 @@ settings! {
     /// Values that each token must have, as `claim=value`. Several values for one claim are
     /// alternatives
     "auth.required_claims" => auth.required_claims;
-    /// [Claims](providers.md#claims) that become keys of the session, as `claim` or `key=claim`
+    /// [Claims](../guides/identity-providers.md#claims) that become keys of the session, as `claim` or `key=claim`
     "auth.session_claims" => auth.session_claims;
-    /// [Rooms](providers.md#claims) for each client with a token, such as `team:{groups}`
+    /// [Rooms](../guides/identity-providers.md#claims) for each client with a token, such as `team:{groups}`
     "auth.rooms" => auth.rooms;
     /// Rooms that each client with a token may join, such as `doc:{org_id}:*`
     "auth.may_join" => auth.may_join;
-    /// Also take the token from the header [`Authorization: Bearer`](clients.md#tokens-in-a-header)
+    /// Also take the token from the header [`Authorization: Bearer`](../guides/client-libraries.md#tokens-in-a-header)
     "auth.bearer_header" => auth.bearer_header;
     /// Longest token
     "auth.max_token_bytes" => auth.max_token_bytes, bounds = "1 KiB to 256 KiB";
     /// Refuse tokens that are valid for longer, from `iat` to `exp`.
-    /// [Revocations](authentication.md#revoke-tokens) are kept for this time
+    /// [Revocations](../guides/token-authentication.md#revoke-tokens) are kept for this time
     "auth.max_lifetime" => auth.max_lifetime, bounds = "`1s` to 366 days";
-    /// How far the provider [backdates `iat`](providers.md#microsoft-entra-id)
+    /// How far the provider [backdates `iat`](../guides/identity-providers.md#microsoft-entra-id)
     "auth.iat_offset" => auth.iat_offset, bounds = "whole seconds, up to `1h`";
     /// The first of these claims that a token has is its audience
     "auth.claims.audience" => auth.claims.audience, bounds = "at least one";
@@ -389,10 +389,10 @@ settings! {
     /// The claim that has the rooms that the client may join. `""` is none
     "auth.claims.may_join" => auth.claims.may_join;
     /// The claim that has the login, such as `sid`, to
-    /// [log out one device](authentication.md#log-out-one-device)
+    /// [log out one device](../guides/token-authentication.md#log-out-one-device)
     "auth.claims.login" => auth.claims.login, default = "none", bounds = "needs `auth.max_lifetime`";
 
-    /// Rooms with [presence](presence.md), in all namespaces: names, and prefixes that end in `*`
+    /// Rooms with [presence](../guides/presence.md), in all namespaces: names, and prefixes that end in `*`
     "presence.rooms" => presence.rooms;
     /// Session keys that watchers and `members` show as `info`
     "presence.keys" => presence.keys;
@@ -403,7 +403,7 @@ settings! {
     /// Who receives `joined` and `left`: `webhook` or `application`
     "presence.notify" => presence.notify, default = "nobody";
 
-    /// The backend's URL for [webhooks](webhooks.md): presence and the events of clients
+    /// The backend's URL for [webhooks](../guides/webhooks.md): presence and the events of clients
     "webhook.url" => webhook.url,
         listed = |config| config.webhook.url.as_deref().map(without_credentials).into();
     /// Secrets of Standard Webhooks. Each one signs every request
@@ -421,7 +421,7 @@ settings! {
         bounds = "1 to 10000",
         is_valid = |config| (1..=10_000).contains(&config.webhook.max_requests);
 
-    /// [Events that clients may send to each other](client-events.md). Empty: off
+    /// [Events that clients may send to each other](../guides/client-to-client-events.md). Empty: off
     "publish.events" => publish.events, bounds = "needs `publish.rooms`";
     /// Rooms whose members may publish, in all namespaces: names, and prefixes that end in `*`
     "publish.rooms" => publish.rooms;

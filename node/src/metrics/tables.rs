@@ -11,7 +11,7 @@ const WARNING_RATIO: f64 = 0.8;
 /// A table with a limit, whose entries belong to more than one client.
 #[derive(Debug)]
 pub(crate) struct Table {
-    /// The value of the label `table`. `docs/runbook.md` has a row for each.
+    /// The value of the label `table`. `docs/operations/runbook.md` has a row for each.
     label: &'static str,
     /// Whether all nodes have the same entries.
     is_replicated: bool,

@@ -56,11 +56,11 @@
 /// Compiles the examples on these pages as documentation tests.
 #[cfg(doctest)]
 mod guide {
-    #[doc = include_str!("../../../docs/server-api/handlers.md")]
+    #[doc = include_str!("../../../docs/rust/handlers.md")]
     mod handlers {}
-    #[doc = include_str!("../../../docs/server-api/emitting.md")]
+    #[doc = include_str!("../../../docs/rust/emits-and-rooms.md")]
     mod emitting {}
-    #[doc = include_str!("../../../docs/server-api/testing.md")]
+    #[doc = include_str!("../../../docs/rust/testing.md")]
     mod testing {}
 }
 

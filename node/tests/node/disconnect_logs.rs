@@ -1,4 +1,4 @@
-//! Tests that the log tells why a connection was closed (docs/troubleshooting.md#why-was-a-client-disconnected).
+//! Tests that the log tells why a connection was closed (docs/operations/troubleshooting.md#why-was-a-client-disconnected).
 
 use std::fs;
 use std::time::Duration;

@@ -88,7 +88,7 @@ fn printed_command_for_development_accepts_the_settings() {
         let recovery =
             if flags == ["--backend=http"] { "Recovery is on" } else { "Recovery is off" };
         assert_has(&printed, recovery);
-        assert_has(&printed, "docs/checklist.md");
+        assert_has(&printed, "docs/guides/connection-state-recovery.md");
         let program = if flags == ["--backend=rust"] { "  cargo run -- " } else { "  flotilla " };
         let command = printed.lines().find_map(|line| line.strip_prefix(program)).unwrap();
         assert!(command.ends_with(ending), "{command}");
@@ -236,15 +236,21 @@ fn merged_settings_are_offered_only_while_they_lose_nothing() {
 fn quick_starts_leave_recovery_out_and_the_production_guide_keeps_the_choice() {
     let run_page = |project: &Project, page: &str| {
         let text = fs::read_to_string(format!("{}/../{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
-        let lines = text.lines().map(|line| line.trim_start().trim_start_matches("npx "));
+        let set_up = text.split("\n## Routine tasks\n").next().unwrap();
+        let lines = set_up.lines().map(|line| line.trim_start().trim_start_matches("npx "));
         for flags in lines.filter_map(|line| line.strip_prefix("flotilla init")) {
             project.init(&Vec::from_iter(flags.split_whitespace().take_while(|it| *it != "#")));
         }
         project.read("settings.toml").contains("[recovery]")
     };
-    for quick_start in ["docs/node.md", "docs/python.md"] {
+    for quick_start in ["docs/getting-started/nodejs.md", "docs/getting-started/python.md"] {
         let project = Project::new();
-        let pages = [quick_start, "docs/production.md", "docs/recovery.md", "docs/production.md"];
+        let pages = [
+            quick_start,
+            "docs/operations/deploying-with-systemd.md",
+            "docs/guides/connection-state-recovery.md",
+            "docs/operations/deploying-with-systemd.md",
+        ];
         assert_eq!(pages.map(|page| run_page(&project, page)), [false, false, true, true]);
     }
 }

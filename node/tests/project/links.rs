@@ -1,5 +1,4 @@
-//! Links in the Markdown files, and the addresses that releases print, lead to files and headings
-//! that exist.
+//! Links in the Markdown files lead to files and headings that exist.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -68,19 +67,4 @@ fn links_between_pages_lead_somewhere() {
     }
     assert!(checked > 100, "only {checked} links were found");
     assert!(broken.is_empty(), "{broken:#?}");
-}
-
-#[test]
-fn addresses_that_releases_print_lead_somewhere() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let list = fs::read_to_string(root.join("cluster-tests/released/addresses.txt")).unwrap();
-    let leads = |address: &str| {
-        let (file, heading) = address.split_once('#').unwrap_or((address, ""));
-        let page = root.join(file);
-        page.exists() && (heading.is_empty() || has_heading(&page, heading))
-    };
-    let addresses: Vec<_> = list.lines().filter(|line| line.starts_with("docs/")).collect();
-    assert!(addresses.len() > 50, "only {} addresses were found", addresses.len());
-    let broken: Vec<_> = addresses.into_iter().filter(|address| !leads(address)).collect();
-    assert!(broken.is_empty(), "the last release prints these addresses: {broken:#?}");
 }

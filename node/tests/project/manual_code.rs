@@ -9,18 +9,19 @@ use regex::Regex;
 use super::architecture::sources;
 
 /// Pages whose inline code is in other languages, or names internals.
-const OTHER_PAGES: [&str; 11] = [
+const OTHER_PAGES: [&str; 12] = [
     "ARCHITECTURE.md",
-    "node.md",
-    "python.md",
-    "workers.md",
-    "worker-deployments.md",
-    "worker-placement.md",
-    "worker-failures.md",
-    "from-redis.md",
-    "performance.md",
-    "streaming.md",
-    "runbook.md",
+    "getting-started/nodejs.md",
+    "getting-started/python.md",
+    "concepts/workers.md",
+    "guides/zero-downtime-deploys.md",
+    "guides/stateful-and-single-process-apps.md",
+    "concepts/worker-failures.md",
+    "guides/migrating-from-redis.md",
+    "guides/background-jobs.md",
+    "reference/performance.md",
+    "guides/streaming.md",
+    "operations/runbook.md",
 ];
 
 /// Calls of Socket.IO for JavaScript and of socketioxide, which pages set beside ours.
@@ -75,7 +76,7 @@ fn each_block_is_a_documentation_test_or_stands_in_compiled_code() {
     let block = Regex::new(r"(?s)```(?:rust|rs)([^\n]*)\n(.*?)```").unwrap();
     for (page, text) in pages() {
         // `make started-test` builds the program of this page.
-        let is_tested = library.contains(&format!("../{page}\")]")) || page.ends_with("started.md");
+        let is_tested = library.contains(&format!("../{page}\")]")) || page.ends_with("/rust.md");
         for (_, [options, code]) in block.captures_iter(&text).map(|found| found.extract()) {
             seen += 1;
             if options.contains("ignore") {

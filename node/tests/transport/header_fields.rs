@@ -20,7 +20,7 @@ use tower::Layer as _;
 use crate::common::client::Client;
 use crate::common::{roaming, spawn, start};
 
-// docs/server-api/program.md links to this function.
+// docs/rust/configuration-and-startup.md links to this function.
 #[expect(clippy::disallowed_methods, reason = "applications have no `TaskTracker` of the node")]
 pub(crate) async fn serve(
     mut listener: TcpListener,

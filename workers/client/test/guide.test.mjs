@@ -1,4 +1,4 @@
-// The chat of docs/client-package.md, as printed. Only the ports differ, and links take the place of `npm install`.
+// The chat of docs/guides/client-libraries.md#the-client-package-for-javascript-and-react, as printed. Only the ports differ, and links take the place of `npm install`.
 
 import assert from "node:assert/strict";
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
@@ -10,7 +10,7 @@ import { FLOTILLA, Process, path } from "../../test/lib/cluster.mjs";
 import { portReserver } from "../../test/lib/ports.mjs";
 
 const PATIENCE = 120_000;
-const GUIDE = readFileSync(path("../docs/client-package.md"), "utf8");
+const [GUIDE] = readFileSync(path("../docs/guides/client-libraries.md"), "utf8").split("\n## Native clients\n");
 
 function install(cwd, command) {
   const folders = ["client", ".", "../cluster-tests/js"].map((folder) => path(`${folder}/node_modules`));

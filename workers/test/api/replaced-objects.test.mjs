@@ -54,7 +54,7 @@ test("a replaced adapter lacks only the listed members, and a read warns once", 
   const { io } = await scriptedServer(t, {}, { adapter: createAdapter(client, client) });
   const { adapter } = io.of("/");
   const lacking = missing(declared("@socket.io/redis-adapter/dist/index", "RedisAdapter"), adapter);
-  assertListed("socketio", "Its members `pubClient`", lacking);
+  assertListed("reference/socketio-compatibility", "Its members `pubClient`", lacking);
   assert.deepEqual(warnings, []);
   for (const name of lacking) assert.equal(adapter[name], undefined);
   assert.equal(warnings.length, 1);
@@ -63,7 +63,7 @@ test("a replaced adapter lacks only the listed members, and a read warns once", 
     ...declared("@socket.io/redis-adapter/dist/sharded-adapter", "ShardedRedisAdapter"),
     ...declared("@socket.io/redis-streams-adapter/dist/adapter", "RedisStreamsAdapter"),
   ];
-  assertListed("socketio", "Its members `pubClient`", missing(others, adapter));
+  assertListed("reference/socketio-compatibility", "Its members `pubClient`", missing(others, adapter));
 });
 
 test("a kept adapter has all its members", async (t) => {
@@ -102,7 +102,7 @@ test("the emitter has all members, and each option of the Redis emitter warns on
     warnings.map((line) => /option (\w+)/.exec(line)[1]),
     options,
   );
-  assertListed("node", "Unlike with the Redis emitter", options);
+  assertListed("guides/background-jobs", "Unlike with the Redis emitter", options);
 });
 
 test("the request and the transport lack only the listed members", async (t) => {
@@ -115,9 +115,13 @@ test("the request and the transport lack only the listed members", async (t) => 
   for (const transports of [["polling"], ["websocket"]]) {
     const [, reference] = await pair(t, official, `http://127.0.0.1:${http.address().port}`, { transports });
     const [client, { request, conn }] = await pair(t, io, cluster.nodes[0].url, { transports });
-    assertListed("socketio", "`socket.request` lacks", missing(membersOf(reference.request), request));
     assertListed(
-      "socketio",
+      "reference/socketio-compatibility",
+      "`socket.request` lacks",
+      missing(membersOf(reference.request), request),
+    );
+    assertListed(
+      "reference/socketio-compatibility",
       "transport` lacks",
       missing(declared("engine.io/build/transport", "Transport"), conn.transport),
     );
@@ -155,7 +159,7 @@ test("Python's managers", async (t) => {
       const evaluate = (code) => ask(client, "evaluate", code).catch(() => assert.fail(`${code}\n${worker.output}`));
       const lacking = await evaluate("missing_members()");
       if (FLOTILLA_ADAPTER) assert.deepEqual(lacking, []);
-      else assertListed("socketio", "A replaced manager", lacking);
+      else assertListed("reference/socketio-compatibility", "A replaced manager", lacking);
 
       for (const manager of ["manager", "sio.manager"]) {
         const members = () => evaluate(`[each for each, _ in ${manager}.get_participants("/", "deck")]`);

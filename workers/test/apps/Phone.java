@@ -4,7 +4,7 @@ import java.util.Collections;
 import java.util.concurrent.TimeUnit;
 import okhttp3.OkHttpClient;
 
-/** A polling client with the helper of docs/clients.md. Its second argument is its user, and the source of its HTTP client. */
+/** A polling client with the helper of docs/guides/client-libraries.md. Its second argument is its user, and the source of its HTTP client. */
 public final class Phone {
     public static void main(String[] args) throws InterruptedException {
         OkHttpClient own = new OkHttpClient.Builder().readTimeout(1, TimeUnit.MINUTES).addInterceptor(chain -> {

@@ -1,4 +1,4 @@
-"""The patterns of docs/checklist.md in python-socketio. IS_FIXED selects the lines that the page advises."""
+"""The patterns of the manual's checklists in python-socketio. IS_FIXED selects the lines that the page advises."""
 
 import asyncio
 import os

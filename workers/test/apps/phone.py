@@ -1,4 +1,4 @@
-"""A client with the helper of docs/clients.md. Reads calls and prints events, as lines of JSON."""
+"""A client with the helper of docs/guides/client-libraries.md. Reads calls and prints events, as lines of JSON."""
 
 import asyncio
 import functools

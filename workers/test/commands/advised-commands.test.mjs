@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { wordsOf } from "../lib/advice.mjs";
 import { FLOTILLA, path } from "../lib/cluster.mjs";
 
-const PAGES = ["../deploy/alerts.yml", "../docs/runbook.md", "../docs/troubleshooting.md"];
+const PAGES = ["../deploy/alerts.yml", "../docs/operations/runbook.md", "../docs/operations/troubleshooting.md"];
 const FOLDERS = ["../node/src", "node/lib", "python/flotilla_socketio", "python/flotilla_worker"];
 const SOURCE = /\.(rs|js|py|html)$|init\/templates\/(deploy|install|uninstall)$/;
 

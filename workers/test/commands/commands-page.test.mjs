@@ -1,4 +1,4 @@
-// Holds the list in docs/commands.md to the help of the commands. With UPDATE_MANUAL=1, writes it.
+// Holds the list in docs/reference/cli.md to the help of the commands. With UPDATE_MANUAL=1, writes it.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -6,7 +6,7 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { FLOTILLA, path } from "../lib/cluster.mjs";
 
-const PAGE = path("../docs/commands.md");
+const PAGE = path("../docs/reference/cli.md");
 const MARK = "<!-- A test writes this list from the help of the commands. -->\n";
 /** The page explains these options once, and links to the settings for these sections of the help. */
 const SHARED_OPTION = /--(help|admin|config|json)\b/;
@@ -34,7 +34,9 @@ function entriesOf(section) {
 
 /** Marks the paths of pages as links, and defaults and values as remarks. */
 const asMarkdown = (text) =>
-  text.replace(/\[(default|possible values): (.*?)\]/g, "($1: $2)").replace(/docs\/([\w/-]+\.md)/g, "[$1]($1)");
+  text
+    .replace(/\[(default|possible values): (.*?)\]/g, "($1: $2)")
+    .replace(/docs\/([\w/-]+\.md)(#[\w-]+)?/g, "[$1](../$1$2)");
 
 /** The item of the command, or the items of its subcommands. */
 function itemsOf(command) {
@@ -57,7 +59,7 @@ function itemsOf(command) {
   return lines;
 }
 
-test("docs/commands.md has the help of each command", () => {
+test("docs/reference/cli.md has the help of each command", () => {
   const [before, rest] = readFileSync(PAGE, "utf8").split(MARK);
   const end = rest.indexOf("\n## ");
   const list = `\n${itemsOf([]).join("\n")}\n`;

@@ -393,7 +393,7 @@ describe("the tests of an application", () => {
   });
 
   test("can be the example of the manual, which also passes without a node", async (t) => {
-    const [, code] = /```js\n(.*?)```/s.exec(fs.readFileSync(path("../docs/testing.md"), "utf8"));
+    const [, code] = /```js\n(.*?)```/s.exec(fs.readFileSync(path("../docs/guides/testing.md"), "utf8"));
     const cwd = project({ "lobby.test.mjs": code });
     const NODE_OPTIONS = "--require @flotilla/socket.io/register";
     const alone = new Process(process.execPath, ["--test"], { ...env, NODE_OPTIONS }, { cwd });

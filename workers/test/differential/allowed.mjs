@@ -30,7 +30,7 @@ function sparingOtherWorkers(call, { isStopping }) {
 /** @type {Record<string, Difference>} */
 export const ALLOWED = {
   roomsAreStrings: {
-    link: "socketio.md#nodejs-workers",
+    link: "reference/socketio-compatibility.md#nodejs-workers",
     quote: 'Rooms are strings, so `7` and `"7"` are one room',
     normalises(key, value) {
       if (key === "rooms" && Array.isArray(value)) return value.map(String);
@@ -40,7 +40,7 @@ export const ALLOWED = {
     },
   },
   ownRoom: {
-    link: "socketio.md#nodejs-workers",
+    link: "reference/socketio-compatibility.md#nodejs-workers",
     quote: "emits to the id still arrive",
     avoids({ method, chain, args }, { plan, label, script, earlier }) {
       if (method === "leave") return args[0] === label;
@@ -56,12 +56,12 @@ export const ALLOWED = {
   },
   /** With Redis, `socketsJoin` and the like take effect after later calls. So an official server waits for them. */
   programOrder: {
-    link: "guarantees.md#workers",
+    link: "concepts/delivery-guarantees.md#workers",
     quote: "a worker's emits, joins, leaves",
   },
   /** `disconnect(true)` in one namespace may end the socket of another after the emits of that socket's handlers. */
   orderOfNamespaces: {
-    link: "guarantees.md#message-ordering",
+    link: "concepts/delivery-guarantees.md#message-ordering",
     quote: "Different namespaces have no common order",
     normalises(key, observation) {
       if (key !== "" || !observation?.sharing) return observation;
@@ -72,7 +72,7 @@ export const ALLOWED = {
   },
   /** A server event reaches the processes that have the dynamic namespace. A new worker may not have it. */
   namespacesAfterHandover: {
-    link: "worker-deployments.md#choose-a-handover",
+    link: "guides/zero-downtime-deploys.md#choose-a-handover",
     quote: "the old process takes its memory with it",
     avoids: (call, { plan, namespace }) => isServerEvent(call) && namespace === "dynamic" && plan.hasHandedOver,
   },
@@ -85,28 +85,28 @@ export const ALLOWED = {
   },
   /** So a program confirms a change before another process emits. */
   confirmedRooms: {
-    link: "guarantees.md#await-a-join",
+    link: "concepts/delivery-guarantees.md#await-a-join",
     quote: "confirm the join first, or that emit could miss the socket",
   },
   disconnectAtShutdown: {
-    link: "worker-deployments.md#calls-after-the-handover",
+    link: "guides/zero-downtime-deploys.md#calls-after-the-handover",
     quote: "reaches only the worker's own remaining sockets",
     officially: sparingOtherWorkers,
   },
   /** The interpreter repeats only its joins and leaves when its handlers run again after a handover. */
   secondRun: {
-    link: "worker-deployments.md#seamless-in-nodejs",
+    link: "guides/zero-downtime-deploys.md#seamless-in-nodejs",
     quote: "Its joins, leaves and session writes for the socket are dropped",
   },
   /** Official servers send all of these emits. `withoutDropped` in compare.mjs lets ours omit some, but not move them. */
   volatileEmits: {
-    link: "guarantees.md#volatile-emits-of-workers",
+    link: "concepts/delivery-guarantees.md#volatile-emits-of-workers",
     quote: "The node drops the packet instead",
     officially: (call) =>
       isDroppable(call.args?.[0]) ? { ...call, chain: call.chain.filter(([name]) => name !== "volatile") } : call,
   },
   emitterToEmptyList: {
-    link: "node.md#emit-from-another-process",
+    link: "guides/background-jobs.md#emit-from-another-process-in-nodejs",
     quote: "`to([])` reaches nobody",
     officially(call, { plan }) {
       if (call.on !== "emitter" || plan.setup.system !== "moved" || !call.chain) return call;
@@ -117,19 +117,19 @@ export const ALLOWED = {
     },
   },
   pythonOwnRoom: {
-    link: "socketio.md#python-workers",
+    link: "reference/socketio-compatibility.md#python-workers",
     quote: "A socket that leaves the room of its sid stays in that room",
     avoids: ({ method, args }) => method === "leave_room" && args[0] === args[1],
   },
   pythonCloseOfSid: {
-    link: "socketio.md#python-workers",
+    link: "reference/socketio-compatibility.md#python-workers",
     quote: "raises no error, and removes the guests",
     avoids: ({ method, args }, { plan, label }) =>
       method === "close_room" && (args[0] === label || Object.hasOwn(plan.state, args[0])),
   },
   /** python-socketio refuses the room of a sid to the other sockets of the same process. */
   pythonRefusedGuest: {
-    link: "socketio.md#python-workers",
+    link: "reference/socketio-compatibility.md#python-workers",
     quote: "the socket is a guest for a moment",
     avoids({ on, method, args }, { plan, place, isStopping, offline }) {
       if (method !== "enter_room" || args[0] === args[1]) return false;
@@ -139,7 +139,7 @@ export const ALLOWED = {
     },
   },
   pythonDisconnectAfterHandover: {
-    link: "worker-deployments.md#calls-after-the-handover",
+    link: "guides/zero-downtime-deploys.md#calls-after-the-handover",
     quote: "spare the sockets that were handed over. So does Python's `disconnect`",
     avoids: ({ method, args }, { plan, place, isStopping }) =>
       Boolean(isStopping) &&
@@ -147,7 +147,7 @@ export const ALLOWED = {
       plan.connected.some((socket) => socket.label === args[0] && socket.place === place),
   },
   pythonCloseOfPolling: {
-    link: "socketio.md#python-workers",
+    link: "reference/socketio-compatibility.md#python-workers",
     quote: "a polling client closes its connection",
     normalises(key, observation) {
       if (key !== "" || !observation?.polling) return observation;
@@ -159,7 +159,7 @@ export const ALLOWED = {
     },
   },
   pythonManagerRooms: {
-    link: "socketio.md#python-workers",
+    link: "reference/socketio-compatibility.md#python-workers",
     quote: "are strings if the join came from another process",
     normalises(_key, entry) {
       if (entry?.what !== "own_rooms") return entry;
@@ -168,7 +168,7 @@ export const ALLOWED = {
     },
   },
   pythonCallbackOfRoom: {
-    link: "socketio.md#python-workers",
+    link: "reference/socketio-compatibility.md#python-workers",
     quote: "runs for each client that acknowledges",
     normalises(key, value, { system }) {
       if (key !== "log" || system !== "moved") return value;
@@ -177,7 +177,7 @@ export const ALLOWED = {
     },
   },
   pythonSkipOfEmitter: {
-    link: "socketio.md#python-workers",
+    link: "reference/socketio-compatibility.md#python-workers",
     quote: "An emitter's `skip_sid` also skips the guests",
     avoids({ on, options }, caller) {
       if (on !== "emitter" || caller.plan.setup.system !== "moved" || !options?.skip_sid) return false;
@@ -185,7 +185,7 @@ export const ALLOWED = {
     },
   },
   pythonToEmptyList: {
-    link: "socketio.md#python-workers",
+    link: "reference/socketio-compatibility.md#python-workers",
     quote: "`to=[]` reaches nobody.",
     officially(call, { plan, place }) {
       // Flask-SocketIO drops an empty target before it calls its server.

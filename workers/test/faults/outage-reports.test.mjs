@@ -49,7 +49,10 @@ test("nodes without data ask for an operator, and the way out that they name wor
   for (const node of cluster.nodes) {
     await node.until("the request", () => /WARN.*the cluster needs an operator/.test(node.output));
     const problems = (await node.status()).problems.join("\n");
-    assert.match(problems, /needs an operator.*flotilla recover.*docs\/kubernetes.md#lost-volumes/);
+    assert.match(
+      problems,
+      /needs an operator.*flotilla recover.*docs\/operations\/docker-and-kubernetes.md#lost-volumes/,
+    );
     assert.doesNotMatch(problems, /flotilla remove/);
   }
   for (const { output } of cluster.nodes) {

@@ -9,7 +9,7 @@ import { FLOTILLA, path } from "./cluster.mjs";
 
 export const { HAPROXY = "/usr/sbin/haproxy", NGINX = "/usr/sbin/nginx" } = process.env;
 
-const BALANCER = readFileSync(path("../docs/balancer.md"), "utf8");
+const BALANCER = readFileSync(path("../docs/operations/load-balancing.md"), "utf8");
 
 function find(text, pattern) {
   const found = pattern.exec(text);
@@ -17,7 +17,7 @@ function find(text, pattern) {
   return found[1];
 }
 
-/** @param {string} heading of docs/balancer.md */
+/** @param {string} heading of docs/operations/load-balancing.md */
 export function codeBlocks(heading) {
   const section = find(BALANCER, new RegExp(`^## ${heading}$(.*?)^## `, "ms"));
   return [...section.matchAll(/^```\w*\n(.*?)^```/gms)].map(([, code]) => code);

@@ -1,5 +1,5 @@
 // Crosses each way in with each way to refuse, while broadcasts run. Judges the packets on each connection.
-// The exceptions are those of "When checks run" in docs/workers.md.
+// The exceptions are those of "When checks run" in docs/concepts/workers.md.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

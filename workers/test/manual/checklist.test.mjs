@@ -1,4 +1,4 @@
-// Runs each pattern of docs/checklist.md twice: the old lines must show the fault, and the new lines must not.
+// Runs each pattern of the manual's checklists twice: the old lines must show the fault, and the new lines must not.
 
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
@@ -11,7 +11,10 @@ import { untilConnected } from "../lib/connect.mjs";
 import { startNetwork } from "../lib/network.mjs";
 import { serve } from "../lib/servers.mjs";
 
-const PAGE = readFileSync(path("../docs/checklist.md"), "utf8");
+const section = (page, heading) =>
+  readFileSync(path(`../docs/guides/${page}.md`), "utf8").split(`\n## ${heading}\n`)[1];
+const PAGE =
+  section("connection-state-recovery", "Checklist") + section("migrating-from-redis", "With several workers");
 const DIFFS = [...PAGE.matchAll(/^```diff\n(.*?)^```/gms)].map(([, text]) => text);
 const RECOVERY = { "recovery.skip_middlewares": false };
 const AsyncFunction = (async () => {}).constructor;

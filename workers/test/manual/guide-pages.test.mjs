@@ -1,4 +1,4 @@
-// Opens the samples of docs/node.md and docs/python.md in two tabs of Chromium, at the application's own port.
+// Opens the samples of docs/getting-started/nodejs.md and docs/getting-started/python.md in two tabs of Chromium, at the application's own port.
 
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -10,8 +10,8 @@ import { reservedPort } from "../lib/ports.mjs";
 
 /** The files that each guide tells its reader to save, by the language of their block, and the start command. */
 const GUIDES = {
-  "node.md": { files: { js: "app.js" }, command: "node -r @flotilla/socket.io/register app.js" },
-  "python.md": {
+  "getting-started/nodejs.md": { files: { js: "app.js" }, command: "node -r @flotilla/socket.io/register app.js" },
+  "getting-started/python.md": {
     files: { python: "main.py", html: "index.html" },
     command: "python -m flotilla_socketio uvicorn main:app --port $PORT",
   },

@@ -22,10 +22,13 @@ function runClient(t, page, node) {
   return { socket, lines };
 }
 
-/** Starts the application of node.md, with `more` code at its end. */
+/** Starts the application of getting-started/nodejs.md, with `more` code at its end. */
 async function startApp(cluster, name, more, env) {
   const file = join(cluster.directory, `${name}.cjs`);
-  writeFileSync(file, `${sample("node").replace("8080", "0")}${more}; io.start().then(() => console.log("ready"));`);
+  writeFileSync(
+    file,
+    `${sample("getting-started/nodejs").replace("8080", "0")}${more}; io.start().then(() => console.log("ready"));`,
+  );
   const register = { NODE_PATH: path("node_modules"), NODE_OPTIONS: "-r @flotilla/socket.io/register" };
   const worker = cluster.spawn(file, cluster.nodes, { ...register, ...env });
   await worker.until("a linked worker", () => /^ready$/m.test(worker.output));
@@ -33,9 +36,9 @@ async function startApp(cluster, name, more, env) {
 }
 
 test("the clients of a document share a worker, and socket.data survives a seamless handover", async (t) => {
-  const [, placement] = /placement = "(.*)"/.exec(sample("worker-placement", "toml"));
+  const [, placement] = /placement = "(.*)"/.exec(sample("guides/stateful-and-single-process-apps", "toml"));
   const cluster = await startCluster(t, 1, { "gateway.placement": placement });
-  const handlers = sample("worker-placement") + sample("worker-deployments");
+  const handlers = sample("guides/stateful-and-single-process-apps") + sample("guides/zero-downtime-deploys");
   const start = (name) => startApp(cluster, name, handlers, { FLOTILLA_HANDOVER: "seamless" });
   const edit = () => connect(t, cluster.nodes[0].url, { query: { doc: "7" } });
   const first = await start("first");
@@ -54,7 +57,7 @@ test("with the handover reconnect, a client retries the event that a killed work
   const logOrders = `io.on("connection", (socket) => socket.on("order", ({ id }) => console.log("order", id)))`;
   const orderAt = (worker) => worker.until("the order", () => /^order (.{36})$/m.exec(worker.output)?.[1]);
   const first = await startApp(cluster, "first", logOrders);
-  runClient(t, "worker-failures", cluster.nodes[0]);
+  runClient(t, "concepts/worker-failures", cluster.nodes[0]);
   const id = await orderAt(first);
   await first.stop("SIGKILL");
   assert.equal(await orderAt(await startApp(cluster, "second", logOrders)), id);
@@ -65,9 +68,9 @@ test("a client of the Python application recovers the event that it has missed",
   const [node] = cluster.nodes;
   const file = join(cluster.directory, "main.py");
   const install = "import flotilla_socketio, uvicorn\nflotilla_socketio.install()\n";
-  writeFileSync(file, `${install}${sample("python", "python")}uvicorn.run(app, port=0)\n`);
+  writeFileSync(file, `${install}${sample("getting-started/python", "python")}uvicorn.run(app, port=0)\n`);
   await cluster.spawn(file).until("a worker", async () => (await node.metric("flotilla_workers")) === 1);
-  const { socket, lines } = runClient(t, "recovery", node);
+  const { socket, lines } = runClient(t, "guides/connection-state-recovery", node);
   socket.emit("say", "first");
   await next(socket, "said");
   socket.io.reconnection(false);
@@ -83,7 +86,7 @@ test("the emitter for a build needs its variable only at the first use", (t) => 
   const { env } = process;
   process.env = { ...env, NODE_ENV: "production" };
   t.after(() => (process.env = env));
-  const blocks = readFileSync(path("../docs/node.md"), "utf8").split("```js\n");
+  const blocks = readFileSync(path("../docs/guides/background-jobs.md"), "utf8").split("```js\n");
   const [code] = blocks.find((block) => block.includes("getEmitter")).split("```");
   const load = new Function("require", `${code} return getEmitter;`);
   assert.throws(load(createRequire(import.meta.url)), /Set FLOTILLA_PUSH_URL/);

@@ -14,7 +14,7 @@ const cwd = mkdtempSync(join(tmpdir(), "flotilla-blocks-"));
 after(() => rmSync(cwd, { recursive: true }));
 
 /** The pages whose first block is no addition: a Cargo manifest, or a whole first file. */
-const FIRST_FILES = { "getting-started.md": 2, "settings.md": 1 };
+const FIRST_FILES = { "getting-started/rust.md": 2, "reference/configuration.md": 1 };
 
 const common = (app) => `apps = ["${app}", "admin"]
 [cluster]

@@ -30,7 +30,7 @@ test("the guide's command reaches below a loader, and -r alone prints a hint", a
     "loader.js": 'require("node:child_process").fork("server.js", { execArgv: [] });',
     "server.js": SERVER,
   });
-  const right = run(/^NODE_OPTIONS=.*/m.exec(readFileSync(path("../docs/node.md"), "utf8"))[0]);
+  const right = run(/^NODE_OPTIONS=.*/m.exec(readFileSync(path("../docs/getting-started/nodejs.md"), "utf8"))[0]);
   await right.says(/linked to/);
   await connect(t, url);
   await run("node -r @flotilla/socket.io/register loader.js").says(/^FlotillaWarning: .*NODE_OPTIONS/m);

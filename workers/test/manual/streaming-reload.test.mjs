@@ -1,4 +1,4 @@
-// Runs "A reloaded page" of docs/streaming.md in Chromium.
+// Runs "A reloaded page" of docs/guides/streaming.md in Chromium.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -10,7 +10,7 @@ import { path, startCluster, until, untilWorkers } from "../lib/cluster.mjs";
 import { startNetwork } from "../lib/network.mjs";
 import { launch } from "../lib/pages.mjs";
 
-const MANUAL = readFileSync(path("../docs/streaming.md"), "utf8");
+const MANUAL = readFileSync(path("../docs/guides/streaming.md"), "utf8");
 const [APP, , HANDLERS, PAGE] = [...MANUAL.matchAll(/```js\n(.*?)```/gs)].map(([, code]) => code);
 const TOKENS = Array.from({ length: 300 }, (_, number) => `word${number} `);
 

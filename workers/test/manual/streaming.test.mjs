@@ -1,4 +1,4 @@
-// Runs the applications and the client of docs/streaming.md on three nodes.
+// Runs the applications and the client of docs/guides/streaming.md on three nodes.
 
 import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
@@ -8,7 +8,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import { next, open } from "../lib/clients.mjs";
 import { Cluster, path, until, untilWorkers, within } from "../lib/cluster.mjs";
 
-const PAGE = readFileSync(path("../docs/streaming.md"), "utf8");
+const PAGE = readFileSync(path("../docs/guides/streaming.md"), "utf8");
 const [NODE_APP, CLIENT, PYTHON_APP] = [...PAGE.matchAll(/```(?:js|python)\n(.*?)```/gs)].map(([, code]) => code);
 // The recovery that `flotilla init` writes.
 const SETTINGS = { "recovery.max_age": "2m", "recovery.skip_middlewares": false };

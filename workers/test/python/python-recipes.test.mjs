@@ -105,7 +105,9 @@ for (const mode of ["threading", "gevent"]) {
   });
 }
 
-const REFERENCE = ["python", "socketio"].map((page) => readFileSync(path(`../docs/${page}.md`), "utf8")).join("");
+const REFERENCE = ["getting-started/python", "reference/socketio-compatibility"]
+  .map((page) => readFileSync(path(`../docs/${page}.md`), "utf8"))
+  .join("");
 
 const SHOP = `
 import logging

@@ -1,4 +1,4 @@
-// Runs the helpers of docs/clients.md. PHONE_PYTHON names an interpreter with another python-socketio.
+// Runs the helpers of docs/guides/client-libraries.md. PHONE_PYTHON names an interpreter with another python-socketio.
 // The Java helper needs JAVA_CLIENT: a class path with socket.io-client and its dependencies.
 
 import assert from "node:assert/strict";

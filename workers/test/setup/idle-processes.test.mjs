@@ -262,7 +262,7 @@ describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
     });
     const app = launch(t, ["node", "-e", `${JSON.stringify(files)}.forEach(require)`], REGISTER, cluster);
     await within("the end", app.ended);
-    assert.match(app.output, /cannot replace Socket.IO 0.9.19.*without the cluster.*docs\/dialects/);
+    assert.match(app.output, /cannot replace Socket.IO 0.9.19.*without the cluster.*docs\/rust\/dialects/);
     assert.match(app.output, /replaced Socket.IO 1.7.4[^]*replaced Socket.IO 3.1.2/);
   });
 

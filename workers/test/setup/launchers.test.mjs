@@ -123,7 +123,7 @@ test("with the import, the application's own exit takes effect at once, and a wa
 });
 
 test("the manual names exactly these launchers", () => {
-  const manual = readFileSync(path("../docs/workers.md"), "utf8").split("\n## Launchers\n")[1];
+  const manual = readFileSync(path("../docs/concepts/workers.md"), "utf8").split("\n## Launchers\n")[1];
   for (const [language, rows] of Object.entries({ Python: PYTHON, "Node.js": NODE })) {
     const [, named] = new RegExp(`^\\| ${language} \\| (.*) \\|$`, "m").exec(manual);
     assert.deepEqual(named.replaceAll("`", "").split(", "), [...new Set(rows.map(([name]) => name))]);

@@ -1,4 +1,4 @@
-// FLOTILLA_ADAPTER=keep with a real Redis: each call across both sides, the refusals, and docs/migrate/from-redis.md.
+// FLOTILLA_ADAPTER=keep with a real Redis: each call across both sides, the refusals, and docs/guides/migrating-from-redis.md.
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";

@@ -28,7 +28,7 @@ const PAUSE = 5000;
 /** The looks are 2 s apart. After a longer gap, the whole machine may have stood still for an election timeout. */
 const STALL = 3500;
 
-/** The growth that the queues of docs/limits.md allow under these loads, in MiB. */
+/** The growth that the queues of docs/reference/limits.md allow under these loads, in MiB. */
 const MEMORY = { webhook: 256, rust: 128, other: 48 };
 
 /** These warnings count for `degraded`. */

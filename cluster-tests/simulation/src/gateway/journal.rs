@@ -303,7 +303,7 @@ impl Journal {
     }
 
     /// A node without a lease stops waiting for its log, so an ack may overtake its emit there
-    /// (docs/guarantees.md). All clients that stay must hear the emit in any case.
+    /// (docs/concepts/delivery-guarantees.md). All clients that stay must hear the emit in any case.
     pub(super) fn ack(&self, own: usize, number: usize, has_lease: bool) {
         let Entries { connections, violations, .. } = &mut *self.lock();
         let Connection { heard, acks, .. } = &mut connections[own];

@@ -33,7 +33,7 @@ struct Entry {
 }
 
 /// A firewall keeps the leader from telling a node that it has closed the clients of that node's
-/// workers. `docs/worker-failures.md` promises no order to the recoveries of these clients.
+/// workers. `docs/concepts/worker-failures.md` promises no order to the recoveries of these clients.
 #[derive(Clone, Copy)]
 pub(super) struct RefusedLeader {
     pub(super) leader: usize,

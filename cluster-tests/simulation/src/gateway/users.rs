@@ -29,7 +29,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// How long a node keeps a half-open connection. The user is back before that.
 const HALF_OPEN: Duration = Duration::from_secs(2);
 
-/// For this long after a node's restart, `docs/worker-failures.md` promises no order to the
+/// For this long after a node's restart, `docs/concepts/worker-failures.md` promises no order to the
 /// clients of its earlier process.
 const UNORDERED_AFTER_RESTART_MS: u64 = 500;
 

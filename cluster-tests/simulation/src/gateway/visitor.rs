@@ -60,7 +60,7 @@ impl Visitor<'_> {
     }
 
     /// Without a worker, `skip_middlewares` lets a client recover before its check. See the table
-    /// of late checks in `docs/workers.md`.
+    /// of late checks in `docs/concepts/workers.md`.
     async fn expect_refusal(&mut self, is_check_late: bool) {
         let message = if self.namespace == MISSING { "Invalid namespace" } else { "banned" };
         let recovers = self.auth["pid"].is_string();

@@ -16,7 +16,7 @@ upgrade after the rollout removes the step. Nodes without a secret or certificat
   {{- else if $ref.optional }}{{ $to = "no encryption" }}
   {{- end }}
   {{- $allowsPlain := $plan.allowsPlain }}
-  {{- $help := "docs/kubernetes.md#change-a-secret" }}
+  {{- $help := "docs/operations/docker-and-kubernetes.md#change-a-secret" }}
   {{- range $wanted }}
     {{- if lt (len .) 32 }}{{ fail "the secret of the cluster needs at least 32 characters. `openssl rand -hex 32` prints one" }}{{ end }}
   {{- end }}

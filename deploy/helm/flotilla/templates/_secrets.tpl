@@ -67,12 +67,12 @@ content of the chart's Secrets.
   {{- end }}
   {{- $problem := printf "without an API server, the chart cannot generate %s" (join ", " $missing) }}
   {{- if and $missing .Values.clusterSecret }}
-    {{- fail (print $problem ". `openssl rand -hex 32` prints a value: docs/kubernetes.md#secrets") }}
+    {{- fail (print $problem ". `openssl rand -hex 32` prints a value: docs/operations/docker-and-kubernetes.md#secrets") }}
   {{- else if $missing }}
     {{- $name := print (include "flotilla.fullname" .) "-secrets" }}
     {{- $command := printf "kubectl --namespace %s create secret generic %s %s" .Release.Namespace $name (join " " $flags) }}
     {{- $running := "If the nodes are running already, keep their secrets. If they have none, also set settings.cluster.allow_plain=true for the first rollout" }}
-    {{- fail (printf "%s. Run this once, and set existingSecret=%s:\n\n  %s\n\n%s: docs/kubernetes.md#secrets" $problem $name $command $running) }}
+    {{- fail (printf "%s. Run this once, and set existingSecret=%s:\n\n  %s\n\n%s: docs/operations/docker-and-kubernetes.md#secrets" $problem $name $command $running) }}
   {{- end }}
 {{- end }}
 

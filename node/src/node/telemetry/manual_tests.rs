@@ -1,4 +1,4 @@
-//! Holds the tables in docs/metrics.md to the declarations. With `UPDATE_MANUAL=1`, writes them.
+//! Holds the tables in docs/reference/metrics.md to the declarations. With `UPDATE_MANUAL=1`, writes them.
 //!
 //! The page only decides in which table a metric stands. A new one goes beside a similar name.
 
@@ -10,7 +10,7 @@ use regex::Regex;
 use super::Exporter;
 use crate::metrics::{self, NodeGauges};
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
 
 /// The row of each metric, by its name.
 fn rows() -> BTreeMap<String, String> {

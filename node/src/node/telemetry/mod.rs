@@ -404,8 +404,8 @@ mod tests {
         let text = Exporter::of_node(NodeGauges::default).render();
         let heads = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
         let there: BTreeSet<&str> = heads.filter_map(|head| head.split(' ').next()).collect();
-        let documented = named(include_str!("../../../../docs/metrics.md"));
-        assert_eq!(documented, there, "docs/metrics.md and /metrics");
+        let documented = named(include_str!("../../../../docs/reference/metrics.md"));
+        assert_eq!(documented, there, "docs/reference/metrics.md and /metrics");
         let unknown = &named(include_str!("../../../../deploy/alerts.yml")) - &there;
         assert_eq!(unknown, BTreeSet::new(), "of deploy/alerts.yml");
     }

@@ -38,7 +38,7 @@ pub(super) struct InitFlags {
     #[arg(long)]
     no_recovery: bool,
 
-    /// Turn recovery on, after docs/checklist.md. Only a new folder for --backend http has it by default
+    /// Turn recovery on, after docs/guides/connection-state-recovery.md#checklist. Only a new folder for --backend http has it by default
     #[arg(long, conflicts_with = "no_recovery")]
     recovery: bool,
 

@@ -15,17 +15,17 @@ use crate::program::terminal::program_name;
 const RECOVERY: &str = "\
 Recovery is on, so a client that reconnects misses no emit. It adds an argument to each event, and a
 returning client keeps its id and rooms. Both can break ordinary code, also in JavaScript: check yours
-with docs/checklist.md. Recovery does not work beside a kept Redis adapter.
+with docs/guides/connection-state-recovery.md#checklist. Recovery does not work beside a kept Redis adapter.
 To leave it out, add --no-recovery.";
 
 const NO_RECOVERY: &str = "\
 Recovery is off, so a client that reconnects gets a new socket, and misses the emits in between.";
 
-const TURN_ON: &str = "To turn it on, check your code with docs/checklist.md, and add --recovery.";
+const TURN_ON: &str = "To turn it on, check your code with docs/guides/connection-state-recovery.md#checklist, and add --recovery.";
 
 const STANDBYS: &str = "\
 One worker serves. When it stops or fails, a standby exits and starts again with the current data.
-Each machine has its own files, so keep that data in a database elsewhere: docs/worker-placement.md.";
+Each machine has its own files, so keep that data in a database elsewhere: docs/guides/stateful-and-single-process-apps.md.";
 
 /// Returns paragraphs. `before` has the machines of the last run.
 pub(super) fn describe(
@@ -198,7 +198,7 @@ fn installation(folder: &Folder, nodes: &Nodes) -> String {
          for N in {addresses}; do {copy} $N && ssh root@$N bash flotilla/install || break; done\n\
          `{deploy}` runs such a loop for you.\n\
          Later, `{deploy} --keep-app` applies changed files, and keeps the running application.\n\
-         For further tasks, see docs/second-month.md."
+         For further tasks, see docs/operations/deploying-with-systemd.md#routine-tasks."
     )
 }
 

@@ -9,7 +9,7 @@ use super::ParseError;
 pub(crate) const DISCONNECTS_TARGET: &str = "flotilla::disconnects";
 
 /// Why a connection ended. `Display` writes the reason as the official server does, and
-/// applications see this text. `docs/troubleshooting.md` lists the causes of each reason.
+/// applications see this text. `docs/operations/troubleshooting.md` lists the causes of each reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CloseReason {
     /// The client closed the connection, its WebSocket ended, or a read from the WebSocket failed.

@@ -253,7 +253,7 @@ fn map_of_certificates_is_refused_with_the_url_of_the_manual() {
     let map = json!({"k1": "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"});
     let error = KeySet::of_jwks(map.to_string().as_bytes()).err().unwrap();
     let (_, url) = error.split_once("for Firebase is ").unwrap();
-    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/providers.md");
+    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/identity-providers.md");
     assert!(std::fs::read_to_string(manual).unwrap().contains(&format!("jwks = \"{url}\"")));
     assert!(!KeySet::of_jwks(b"{}").err().unwrap().contains("Firebase"));
 }

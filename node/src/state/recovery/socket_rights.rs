@@ -1,6 +1,6 @@
 //! Decides which token can recover a socket, and what that token then gives to it.
 //!
-//! `docs/authentication.md` has the "Permission rules". A recovery never removes a room or
+//! `docs/guides/token-authentication.md` has the "Permission rules". A recovery never removes a room or
 //! a value, because the missed packets and the application's state may depend on it. The state
 //! refuses the claim instead, and the client gets a new socket. The one exception is
 //! [`SocketRights::unconfirmed_rooms`].

@@ -1,4 +1,4 @@
-//! Compares the state with the rules of `docs/authentication.md`, for generated sequences.
+//! Compares the state with the rules of `docs/guides/token-authentication.md`, for generated sequences.
 //!
 //! The model has names in place of hashes. The state goes through a snapshot at each step.
 

@@ -50,7 +50,7 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection can have thousands of sockets. The line names this many.
 const MAX_SOCKETS: usize = 8;
 
-/// The log line `connection closed`, which `docs/troubleshooting.md#why-was-a-client-disconnected`
+/// The log line `connection closed`, which `docs/operations/troubleshooting.md#why-was-a-client-disconnected`
 /// explains.
 struct CloseLine {
     is_info: bool,

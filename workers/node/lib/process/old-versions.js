@@ -7,7 +7,7 @@ const { Server } = require("../server");
 const { warn } = require("../warnings");
 
 const DIALECTS =
-  "Applications of api.io and express.io can also be ported to a dialect: see docs/dialects in Flotilla's repository";
+  "Applications of api.io and express.io can also be ported to a dialect: see docs/rust/dialects in Flotilla's repository";
 
 /** @param {string} folder of a copy */
 function versionIn(folder) {

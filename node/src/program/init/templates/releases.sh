@@ -68,7 +68,7 @@ warn_of_lock_file() {
         [[ ! -e app/$file ]] || versions="those in $file"
     done
     say "warning: app/ has no package-lock.json, so npm can install other versions than $versions." \
-        "Add that file, or copy node_modules into app/. See docs/production.md" >&2
+        "Add that file, or copy node_modules into app/. See docs/operations/deploying-with-systemd.md" >&2
 }
 
 # At the exit code 90, `deploy` brings the sources from another machine, and names their release in FETCHED_RELEASE.

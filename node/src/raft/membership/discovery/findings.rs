@@ -24,8 +24,8 @@ const MAX_CHARS: usize = 600;
 
 const RECOVERY_STEPS: &str = "stop all nodes, run flotilla recover on the node with the newest \
     data, and empty the data_dir of the others. If no node has data, stop all nodes, and then \
-    empty every data_dir. See docs/runbook.md#recover-from-a-lost-majority, or \
-    docs/kubernetes.md#lost-volumes";
+    empty every data_dir. See docs/operations/runbook.md#recover-from-a-lost-majority, or \
+    docs/operations/docker-and-kubernetes.md#lost-volumes";
 
 /// A mistake or a failure that only an operator can correct.
 #[derive(Clone, Debug, PartialEq, Eq)]
