@@ -1,4 +1,4 @@
-// The backend of the chat in ../webhooks.md: WEBHOOK_SECRET=whsec_... go run backend.go
+// The backend of the chat in ../guides/webhooks.md: WEBHOOK_SECRET=whsec_... go run backend.go
 package main
 
 import (

@@ -1,5 +1,5 @@
 <?php
-// The backend of the chat in ../webhooks.md: WEBHOOK_SECRET=whsec_... php -S 127.0.0.1:8000 backend.php
+// The backend of the chat in ../guides/webhooks.md: WEBHOOK_SECRET=whsec_... php -S 127.0.0.1:8000 backend.php
 
 function run(string $sql, string|int ...$values): PDOStatement {
     static $db = new PDO('sqlite:chat.db');

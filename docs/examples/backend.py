@@ -1,4 +1,4 @@
-"""The backend of the chat in ../webhooks.md: WEBHOOK_SECRET=whsec_... python3 backend.py"""
+"""The backend of the chat in ../guides/webhooks.md: WEBHOOK_SECRET=whsec_... python3 backend.py"""
 
 import base64
 import hmac
