@@ -86,7 +86,7 @@ export const ALLOWED = {
   /** So a program confirms a change before another process emits. */
   confirmedRooms: {
     link: "concepts/delivery-guarantees.md#await-a-join",
-    quote: "confirm the join first, or that emit could miss the socket",
+    quote: "confirm the change before you start the job",
   },
   disconnectAtShutdown: {
     link: "guides/zero-downtime-deploys.md#calls-after-the-handover",
