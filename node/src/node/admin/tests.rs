@@ -124,10 +124,34 @@ async fn send(address: std::net::SocketAddr, line: &str, headers: &str, body: &s
     answer
 }
 
+/// Returns a function that tells whether this process still has a descriptor of the socket.
+///
+/// A connection attempt cannot tell that. A child process that another test starts holds a copy of
+/// each descriptor until its `exec`, and another test can bind the port as soon as it is free.
+#[cfg(target_os = "linux")]
+fn watch_listener(listener: &TcpListener) -> impl Fn() -> bool + use<> {
+    use std::fs::{read_dir, read_link};
+    use std::os::fd::AsRawFd as _;
+
+    // The link contains the socket's inode number.
+    let socket = read_link(format!("/proc/self/fd/{}", listener.as_raw_fd())).unwrap();
+    move || {
+        let mut descriptors = read_dir("/proc/self/fd").unwrap().flatten();
+        descriptors.any(|entry| read_link(entry.path()).is_ok_and(|target| target == socket))
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn watch_listener(listener: &TcpListener) -> impl Fn() -> bool + use<> {
+    let address = listener.local_addr().unwrap();
+    move || std::net::TcpStream::connect(address).is_ok()
+}
+
 #[tokio::test]
 async fn port_answers_until_shutdown_and_leaves_no_task_behind() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
+    let is_open = watch_listener(&listener);
     let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
     let admin = Arc::new(admin(|| Err("starting".to_owned())));
     tasks.spawn(admin.serve(listener, tasks.clone(), shutdown.clone()));
@@ -140,10 +164,11 @@ async fn port_answers_until_shutdown_and_leaves_no_task_behind() {
 
     // A silent connection does not delay the shutdown.
     let _silent = TcpStream::connect(address).await.unwrap();
+    assert!(is_open());
     shutdown.cancel();
     tasks.close();
     tasks.wait().await;
-    assert!(TcpStream::connect(address).await.is_err());
+    assert!(!is_open());
 }
 
 #[tokio::test]
@@ -152,6 +177,7 @@ async fn readiness_thread_responds_while_the_clients_thread_is_blocked() {
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
+    let is_open = watch_listener(&listener);
     let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
     let admin = Arc::new(admin(|| Ok(())));
     tasks.spawn(admin.serve_with_readiness_thread(listener, tasks.clone(), shutdown.clone()));
@@ -177,10 +203,11 @@ async fn readiness_thread_responds_while_the_clients_thread_is_blocked() {
     }
 
     let _silent = TcpStream::connect(address).await.unwrap();
+    assert!(is_open());
     shutdown.cancel();
     tasks.close();
     tasks.wait().await;
-    assert!(TcpStream::connect(address).await.is_err());
+    assert!(!is_open());
 }
 
 /// A cluster with the member `n2`, which can be removed.
