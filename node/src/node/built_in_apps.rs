@@ -22,6 +22,7 @@ use crate::transport::{Accept, Pace, Pages};
 
 /// Registers the namespaces and handlers of the built-in applications.
 pub(super) fn register(io: &Io, config: &Config, addresses: &Addresses) {
+    let declared = io.namespaces();
     if config.apps.contains(&App::Relay) {
         if io.has_application() {
             warn!(
@@ -37,6 +38,12 @@ pub(super) fn register(io: &Io, config: &Config, addresses: &Addresses) {
     }
     if config.apps.contains(&App::Admin) {
         admin_ui::register(io, &config.admin_ui, &config.node.name);
+    }
+    // The application's functions of `of_when` do not know these namespaces.
+    for namespace in io.namespaces() {
+        if declared.iter().all(|earlier| earlier.name() != namespace.name()) {
+            namespace.public();
+        }
     }
 }
 

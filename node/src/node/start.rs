@@ -34,7 +34,6 @@ impl Node {
         let (starting, listeners) = Starting::begin(has_client_port, full).await?;
         let (node, registered) = starting.io.clone().register(|| {
             let registered = register(&starting.io);
-            starting.io.end_application_registration();
             (starting.into_node(registered.is_ok(), has_client_port), registered)
         });
         // The ports are bound, so a client that finds the address can connect already.
@@ -158,6 +157,11 @@ impl Starting {
         let takes_workers = is_registered && !(is_gateway_preset && io.has_application());
         let webhook = built_in_apps::webhook(&full, &io);
         let client_events = built_in_apps::serve_tokens(&io, &full, webhook.clone());
+        // This includes the namespaces of `push`, but not the handlers with which the admin UI
+        // observes every namespace.
+        if is_registered {
+            io.check_declared_namespaces();
+        }
         built_in_apps::register(&io, config, &addresses);
 
         let workers = workers_port.filter(|_| takes_workers).map(|port| {

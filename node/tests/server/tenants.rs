@@ -10,6 +10,7 @@ use flotilla::server::ParentNamespace;
 use flotilla::testing::{TestClient, TestError};
 use serde_json::{Value, json};
 
+use super::short_forms::capture_warnings;
 use crate::common::{Notes, TestNode, note, noted, start, start_full, start_with, until};
 
 async fn require_key(Auth(auth): Auth<Value>) -> Result<(), Rejection> {
@@ -36,6 +37,10 @@ fn by_renamed_function(io: &Io) -> ParentNamespace {
     io.of_when(async |name: String, _| name.starts_with("/tenant-"))
 }
 
+fn by_key(io: &Io) -> ParentNamespace {
+    io.of_when(async |_name, auth: Value| auth["key"] == "right")
+}
+
 fn by_pattern(io: &Io) -> ParentNamespace {
     io.of_pattern("^/tenant-").unwrap()
 }
@@ -54,7 +59,10 @@ async fn declared_child_has_its_parents_guard_and_handlers_in_any_order_of_calls
             declare(io, "between");
             parent.guard(require_key).on("ping", async |ack: Ack| ack.send("pong"));
             declare(io, "after");
-            io.of("/public").on_connect(async || {});
+            for time in ["before", "between", "after"] {
+                parent.child(&format!("/tenant-handled-{time}"));
+            }
+            io.of("/public").on_connect(async || {}).public();
         })
         .await;
         declare(node.io(), "late");
@@ -74,31 +82,141 @@ async fn declared_child_has_its_parents_guard_and_handlers_in_any_order_of_calls
 }
 
 #[tokio::test]
-async fn name_or_late_handler_does_not_admit_a_client_that_the_function_refuses() {
-    // The admin UI adds handlers to every namespace.
+async fn only_a_public_namespace_admits_a_client_that_the_function_refuses() {
+    // The admin UI adds handlers to every namespace, and has a namespace of its own.
     let with_admin_ui = |config: &mut Config| {
         config.apps = vec![App::Admin];
         config.admin_ui.password = "correct horse".into();
     };
     let node = start_with("n1", Vec::new(), with_admin_ui, |io| {
-        io.of_when(async |_name, auth: Value| auth["key"] == "right");
         io.of("/named");
-        io.of("/handled").on_connect(async || {});
+        io.of("/handled-before").on_connect(async || {});
+        let parent = by_key(io);
+        parent.child("/handled-before");
+        parent.child("/handled").on_connect(async || {});
+        io.of("/public").public().on_connect(async || {});
         io.of("/").on_connect(async || {});
+        io.set_state(parent);
     })
     .await;
     node.io().of("/late").on_connect(async || {});
-    for name in ["/named", "/late"] {
-        assert_eq!(refusal(&node, name).await, "Invalid namespace");
+    node.io().of("/late-public").public();
+    let children = ["/handled", "/handled-before", "/late", "/named"];
+    for name in children {
+        assert_eq!(refusal(&node, name).await, "Invalid namespace", "{name}");
         connect(&node, name, "right").await.unwrap();
+        assert_eq!(refusal(&node, name).await, "Invalid namespace", "{name}");
     }
-    let mut stranger = connect(&node, "/handled", "wrong").await.unwrap();
-    let _member = connect(&node, "/handled", "right").await.unwrap();
-    assert!(matches!(stranger.next_event().await, Err(TestError::Disconnected)));
-    assert_eq!(refusal(&node, "/handled").await, "Invalid namespace");
-    for key in ["right", "wrong"] {
-        connect(&node, "/", key).await.unwrap();
+    for name in ["/", "/public", "/late-public"] {
+        for key in ["right", "wrong"] {
+            connect(&node, name, key).await.unwrap();
+        }
     }
+    assert_ne!(refusal(&node, "/admin").await, "Invalid namespace");
+    let found = node.io().state::<ParentNamespace>().children();
+    assert_eq!(found.iter().map(NamespaceHandle::name).collect::<Vec<_>>(), children);
+}
+
+#[tokio::test]
+#[should_panic(expected = r#"neither: /vault; call io.of("/vault").public()"#)]
+async fn namespace_with_handlers_that_is_neither_public_nor_a_child_fails_the_start() {
+    start(|io| {
+        by_key(io);
+        io.of("/vault").on("open", async || {});
+    })
+    .await;
+}
+
+#[tokio::test]
+#[should_panic(expected = "neither: /news;")]
+async fn namespace_of_push_that_is_neither_public_nor_a_child_fails_the_start() {
+    let with_push = |config: &mut FullConfig| {
+        config.push.address = Some(config.base.listen.address);
+        config.base.apps = vec![App::Push];
+        config.auth.namespaces = vec!["/news".to_owned()];
+        config.auth.secrets = vec!["the-secret-that-signs-the-tokens".into()];
+    };
+    start_full("n1", Vec::new(), with_push, |io| _ = by_key(io)).await;
+}
+
+#[tokio::test]
+#[should_panic(expected = "/vault cannot be a child of this parent")]
+async fn public_namespace_cannot_become_a_child() {
+    start(|io| {
+        io.of("/vault").public();
+        by_key(io).child("/vault");
+    })
+    .await;
+}
+
+#[tokio::test]
+#[should_panic(expected = "/vault is a child of of_when")]
+async fn child_cannot_become_public() {
+    start(|io| _ = by_key(io).child("/vault").public()).await;
+}
+
+#[tokio::test]
+async fn late_function_logs_the_namespaces_that_it_closes() {
+    let (log, _guard) = capture_warnings();
+    let node = start(|io| _ = io.of("/chat").on_connect(async || {})).await;
+    by_key(node.io());
+    let log = log.text();
+    assert!(log.contains("a late call of of_when") && log.contains("/chat"), "{log}");
+    assert_eq!(refusal(&node, "/chat").await, "Invalid namespace");
+}
+
+#[tokio::test]
+async fn public_namespace_keeps_the_guard_of_a_pattern() {
+    let node = start(|io| {
+        by_key(io);
+        io.of("/tenant-before").public();
+        by_pattern(io).guard(require_key);
+        io.of("/tenant-after").public();
+    })
+    .await;
+    for name in ["/tenant-before", "/tenant-after"] {
+        assert_eq!(refusal(&node, name).await, "wrong key");
+    }
+}
+
+#[tokio::test]
+async fn pattern_that_follows_a_function_gives_its_delivery_mode_to_a_declared_child() {
+    let with_recovery = |config: &mut FullConfig| config.recovery = Some(RecoveryConfig::default());
+    let node = start_full("n1", Vec::new(), with_recovery, |io| {
+        by_function(io);
+        io.of_pattern("^/positions-").unwrap().delivery(DeliveryMode::Direct);
+        io.of("/positions-1");
+        io.of("/tenant-1");
+    })
+    .await;
+    // Only a namespace with replicated delivery has recovery, and gives its clients a `pid`.
+    for (name, is_replicated) in [("/positions-1", false), ("/tenant-1", true)] {
+        let mut client = node.open().await;
+        client.ask(name, "").await;
+        let response = client.text().await;
+        assert!(response.starts_with('0'), "{response}");
+        assert_eq!(response.contains(r#""pid""#), is_replicated, "{response}");
+    }
+}
+
+#[tokio::test]
+async fn client_of_an_existing_namespace_can_retry_after_the_function_panics() {
+    let is_down = Arc::new(AtomicBool::new(true));
+    let node = start(|io| {
+        io.set_state(is_down.clone());
+        io.of_when(async |_name, _auth| {
+            let is_down = Io::current().state::<Arc<AtomicBool>>().load(Ordering::Relaxed);
+            assert!(!is_down, "as the test wants");
+            true
+        });
+        io.of("/tenant-1");
+    })
+    .await;
+    let during_outage = connect(&node, "/tenant-1", "right").await;
+    assert!(matches!(during_outage, Err(TestError::Disconnected)), "{during_outage:?}");
+    assert_eq!(refusal(&node, "/unknown").await, "Invalid namespace");
+    is_down.store(false, Ordering::Relaxed);
+    connect(&node, "/tenant-1", "right").await.unwrap();
 }
 
 #[tokio::test]

@@ -67,9 +67,6 @@ pub fn register(io: &Io, config: &AdminUiConfig, node_name: &str) {
     let is_declared = io.has_namespace(NAMESPACE);
     let admins =
         if is_declared { io.of(NAMESPACE) } else { io.of_mode(NAMESPACE, DeliveryMode::Direct) };
-    if !is_declared {
-        admins.keep_separate();
-    }
     let recorder = Arc::new(Recorder::new(config.mode, node_name));
     let admin_connected = Arc::new(Notify::new());
     admit_admins(&admins, config, admin_connected.clone());

@@ -108,6 +108,10 @@ impl<H> Default for EventListeners<H> {
 }
 
 impl<H: Clone> EventListeners<H> {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn of(&self, event: &str) -> &[Listener<H>] {
         self.0.get(event).map_or(&[], |listeners| &listeners.0)
     }

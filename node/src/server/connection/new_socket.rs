@@ -45,10 +45,15 @@ impl ConnectionSockets {
                 parents if parents.is_empty() => return self.connect_to(namespace, guard, auth),
                 parents => Arc::new(parents),
             },
+            None if name == "/" => {
+                // Every server has `/`, but creates it only when it is needed.
+                self.io.of("/");
+                return self.find_namespace(name, auth);
+            }
             None => self.io.parents(),
         };
         if parents.is_empty() {
-            return self.handle_without_parent(&name, auth);
+            return self.refuse_invalid(&name, auth.text.as_deref());
         }
         let handshake = self.shared.handshake.clone();
         let outbox = self.outbox.clone();
@@ -84,7 +89,10 @@ impl ConnectionSockets {
                 }
                 self.connect_to(namespace, guard, search.auth);
             }
-            Ok(None) => self.handle_without_parent(&search.name, search.auth),
+            Ok(None) => {
+                self.io.warn_if_declared(&search.name);
+                self.refuse_invalid(&search.name, search.auth.text.as_deref());
+            }
             Err(SearchFailure::Refused(error)) => {
                 metrics::CONNECTS_REFUSED.unavailable.add(1);
                 self.refuse(&search.name, &error);
@@ -101,14 +109,6 @@ impl ConnectionSockets {
                 metrics::CONNECTS_REFUSED.unavailable.add(1);
                 self.outbox.close_because(ServerCause::NoWorker);
             }
-        }
-    }
-
-    /// Handles a CONNECT to a namespace that no parent allows.
-    fn handle_without_parent(&mut self, name: &str, auth: ConnectAuth) {
-        match self.io.enter_namespace_without_parent(name) {
-            Some((namespace, guard)) => self.connect_to(namespace, guard, auth),
-            None => self.refuse_invalid(name, auth.text.as_deref()),
         }
     }
 

@@ -3,10 +3,7 @@
 //! Clients can enter a declared namespace. An addressed one is only a handle with a retired adapter,
 //! which emits to the sockets that the name has on any node. Its first handler declares it.
 //!
-//! A declaration never opens a child without its parent's middleware. A pattern adopts the declared
-//! namespaces that it matches immediately. A function of `of_when` needs a client, so it is asked at
-//! each connection attempt, and adopts the namespace when it first accepts one. If no parent accepts
-//! the client, the namespace's [`Standing`] decides.
+//! A declaration never opens a child without its parent's middleware: see `parent_choice.rs`.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -16,7 +13,7 @@ use tracing::error;
 
 use crate::adapter::{DeliveryMode, RecoveryConfig};
 use crate::server::objects::namespace_object::{
-    AskedDelivery, NamespaceHandle, NamespaceInner, Origin, ParentInner, Standing,
+    AskedDelivery, NamespaceHandle, NamespaceInner, Origin, ParentInner,
 };
 use crate::server::objects::server_object::Io;
 
@@ -29,8 +26,10 @@ impl Io {
     /// middleware to the result. So an emit opens no namespace, and changes no dynamic one.
     ///
     /// A declared namespace has replicated delivery, unless the setting `namespaces."…".delivery`
-    /// says otherwise. If [`of_pattern`](Self::of_pattern) or [`of_when`](Self::of_when) accepts the
-    /// name, the namespace is a child of that parent, and has the parent's middleware and handlers.
+    /// says otherwise. If the name matches an [`of_pattern`](Self::of_pattern), the namespace is a
+    /// child of that parent, and has the parent's middleware and handlers. If the application calls
+    /// [`of_when`](Self::of_when), a parent must accept each client, unless the namespace is
+    /// [`public`](NamespaceHandle::public).
     pub fn of(&self, name: &str) -> NamespaceHandle {
         let name = &*with_slash(name);
         if let Some(inner) = self.namespace(name) {
@@ -90,47 +89,9 @@ impl Io {
         result
     }
 
-    /// Called before the built-in services register. The handlers with which they observe or serve
-    /// the application's namespaces must not open these.
-    pub(crate) fn end_application_registration(&self) {
-        for namespace in self.namespaces() {
-            namespace.0.registry().change(|handlers| handlers.is_standing_final = true);
-        }
-    }
-
     pub(in crate::server) fn is_starting(&self) -> bool {
         !self.0.has_started.is_cancelled()
             && self.0.starting_thread.get().is_none_or(|id| *id == thread::current().id())
-    }
-
-    /// Only patterns match: a function also needs the `auth` of a client.
-    pub(super) fn parent_by_pattern(&self, name: &str) -> Option<Arc<ParentInner>> {
-        self.parents().iter().find(|parent| parent.matches(name)).cloned()
-    }
-
-    /// The parents of the application that may accept `name`, in the order in which they are asked.
-    pub(super) fn possible_parents(&self, name: &str) -> Vec<Arc<ParentInner>> {
-        let is_possible = |it: &&Arc<ParentInner>| it.checks_each_client() || it.matches(name);
-        self.parents().iter().filter(is_possible).cloned().collect()
-    }
-
-    /// The parent that the name alone decides: a matching pattern that follows no function.
-    pub(super) fn parent_by_name(&self, name: &str) -> Option<Arc<ParentInner>> {
-        self.possible_parents(name).into_iter().next().filter(|it| !it.checks_each_client())
-    }
-
-    /// The parents that must be asked before a client can enter an existing namespace.
-    pub(in crate::server) fn parents_to_ask(
-        &self,
-        namespace: &NamespaceInner,
-    ) -> Vec<Arc<ParentInner>> {
-        match namespace.parent() {
-            Some(parent) if parent.checks_each_client() => vec![parent.clone()],
-            None if namespace.handlers().standing != Standing::Separate => {
-                self.possible_parents(namespace.name())
-            }
-            _ => Vec::new(),
-        }
     }
 
     /// A handle of a child of `parent`, which may not exist on this node.
@@ -145,7 +106,7 @@ impl Io {
         NamespaceHandle(Arc::new(NamespaceInner::new(self, adapter, asked, Origin::Addressed)))
     }
 
-    fn declare(&self, name: &str, asked: AskedDelivery) -> NamespaceHandle {
+    pub(super) fn declare(&self, name: &str, asked: AskedDelivery) -> NamespaceHandle {
         let name = &*with_slash(name);
         let inner = self.make(name, asked, Origin::Declared, self.parent_by_name(name), Arc::clone);
         let earlier = inner.asked;
@@ -177,25 +138,9 @@ pub(super) fn with_slash(name: &str) -> Cow<'_, str> {
 impl NamespaceHandle {
     /// The namespace that takes new handlers.
     pub(super) fn declared(&self) -> Cow<'_, Arc<NamespaceInner>> {
-        let Some(io) = self.0.server() else { return Cow::Borrowed(&self.0) };
-        let inner = match self.0.origin {
-            Origin::Addressed => Cow::Owned(io.declare(self.name(), AskedDelivery::default()).0),
-            Origin::Declared | Origin::Dynamic => Cow::Borrowed(&self.0),
-        };
-        // The hooks for new namespaces add their handlers to every namespace, so they do not count.
-        if io.is_starting()
-            && inner.announced.get().is_some()
-            && !inner.handlers().is_standing_final
-        {
-            let new = if self.name() == "/" { Standing::Separate } else { Standing::Configured };
-            inner.registry().change(|handlers| handlers.standing = handlers.standing.max(new));
-        }
-        inner
-    }
-
-    /// Keeps the application's functions of `of_when` from adopting a built-in namespace.
-    pub(crate) fn keep_separate(&self) {
-        self.0.registry().change(|handlers| handlers.standing = Standing::Separate);
+        let io = self.0.server().filter(|_| self.0.origin == Origin::Addressed);
+        let declare = |io: Io| Cow::Owned(io.declare(self.name(), AskedDelivery::default()).0);
+        io.map_or(Cow::Borrowed(&self.0), declare)
     }
 
     /// The namespace that has the handlers, if there is one.

@@ -143,12 +143,9 @@ pub(super) async fn first_allowing(
             Err(Undecided::Rejected(rejection)) => return Err(failure_of(&rejection, name)),
         }
     }
-    // A declared namespace may be a child of that parent, so it must not open without it.
-    if has_panicked && name != "/" {
-        return Err(match io.namespace(name) {
-            Some(_) => SearchFailure::Retry,
-            None => SearchFailure::Refused(ConnectError::new("Invalid namespace")),
-        });
+    // The name is valid if the namespace exists, so the panic probably has a temporary cause.
+    if has_panicked && io.namespace(name).is_some() {
+        return Err(SearchFailure::Retry);
     }
     Ok(None)
 }
@@ -213,7 +210,7 @@ impl ParentNamespace {
         self
     }
 
-    fn server(&self) -> Option<Io> {
+    pub(super) fn server(&self) -> Option<Io> {
         self.1.upgrade().map(Io)
     }
 

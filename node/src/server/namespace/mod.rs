@@ -7,6 +7,7 @@ pub(super) mod handler_registry;
 pub(super) mod middleware;
 pub(super) mod namespace_emits;
 pub(super) mod namespace_table;
+mod parent_choice;
 mod parent_keys;
 pub(super) mod root;
 pub(super) mod server_side;

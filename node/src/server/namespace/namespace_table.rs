@@ -9,19 +9,17 @@ use bytestring::ByteString;
 use futures_util::{FutureExt as _, TryFutureExt as _};
 use regex::Regex;
 use serde_json::Value;
-use tracing::{error, warn};
+use tracing::error;
 
 use super::declarations::with_slash;
 use super::dynamic::{InvalidPattern, ParentNamespace};
 use crate::adapter::{DeliveryMode, RecoveryConfig, WindowLimit};
-use crate::protocol::engineio::ServerCause;
 use crate::server::base::parent_rule::{NoWorker, Rule, Undecided};
 use crate::server::base::rejection::Rejection;
 use crate::server::objects::namespace_object::{
-    AskedDelivery, NamespaceHandle, NamespaceInner, Origin, ParentInner, Standing,
+    AskedDelivery, NamespaceHandle, NamespaceInner, Origin, ParentInner,
 };
 use crate::server::objects::server_object::{Io, NewNamespace};
-use crate::util::limits::WarningLimit;
 
 /// A parent with stateless children keeps empty ones while it has at most this many children. So an
 /// application with a few namespaces does not create one anew for each emit. They take 5 MiB.
@@ -67,7 +65,8 @@ impl Io {
     pub fn of_pattern(&self, pattern: &str) -> Result<ParentNamespace, InvalidPattern> {
         let parent = self.add_parent(Rule::Pattern(Regex::new(pattern)?), None);
         for namespace in self.namespaces() {
-            if let Some(parent) = self.parent_by_name(namespace.name()) {
+            let is_separate = namespace.name() == "/" && !namespace.0.handlers().is_empty();
+            if !is_separate && let Some(parent) = self.parent_by_name(namespace.name()) {
                 self.adopt(&parent, &namespace.0);
             }
         }
@@ -88,9 +87,11 @@ impl Io {
     ///
     /// The function decides for each client, also if [`of`](Self::of) has declared the name. The
     /// first client that it accepts makes the namespace a child, and no other parent can admit a
-    /// client to that namespace. A name that the function does not accept is open only if you have
-    /// added a handler or middleware to it at startup. So let the function decide by the name, and
-    /// check the client in a [`guard`](ParentNamespace::guard).
+    /// client to that namespace. The function is not asked about `/` and other
+    /// [`public`](NamespaceHandle::public) namespaces.
+    ///
+    /// Each namespace that gets handlers or middleware at startup must be public or a
+    /// [`child`](ParentNamespace::child). Otherwise the node panics before it serves a client.
     ///
     /// If your application has several such parents, give each a [name](ParentNamespace::named).
     pub fn of_when<F, Fut>(&self, allows: F) -> ParentNamespace
@@ -99,7 +100,7 @@ impl Io {
         Fut: Future<Output = bool> + Send + 'static,
     {
         let rule = Rule::when(move |name, auth| allows(name, auth).map(Ok));
-        self.add_parent(rule, Some(self.new_path_hash(type_name::<F>())))
+        self.add_function_parent(rule, type_name::<F>())
     }
 
     /// Like [`of_when`](Self::of_when), for a function that can fail. After [`Rejection::retry`], the
@@ -123,7 +124,7 @@ impl Io {
         Fut: Future<Output = Result<bool, Rejection>> + Send + 'static,
     {
         let rule = Rule::when(move |name, auth| allows(name, auth).map_err(Undecided::Rejected));
-        self.add_parent(rule, Some(self.new_path_hash(type_name::<F>())))
+        self.add_function_parent(rule, type_name::<F>())
     }
 
     /// Like [`of_when`](Self::of_when), for the built-in services. `allows` runs only for a missing
@@ -138,6 +139,15 @@ impl Io {
         let allows = move |name, auth| allows(name, auth).map_err(|NoWorker| Undecided::NoWorker);
         let parent = self.add_parent(Rule::when(allows), None);
         parent.0.has_stateless_children.store(true, Ordering::Relaxed);
+        parent
+    }
+
+    fn add_function_parent(&self, rule: Rule, path: &str) -> ParentNamespace {
+        let parent = self.add_parent(rule, Some(self.new_path_hash(path)));
+        // At startup, the check runs when the application has made all its calls.
+        if !self.is_starting() {
+            self.check_declared_namespaces();
+        }
         parent
     }
 
@@ -203,7 +213,7 @@ impl Io {
 
     /// Makes a namespace without a parent a child of `parent`. Also renews the key that the next
     /// sockets of a child store.
-    fn adopt(&self, parent: &Arc<ParentInner>, namespace: &Arc<NamespaceInner>) {
+    pub(super) fn adopt(&self, parent: &Arc<ParentInner>, namespace: &Arc<NamespaceInner>) {
         parent.adopt(namespace);
         if namespace.is_child_of(parent) {
             namespace.adapter.set_parent_key(self.key_to_store(namespace.name(), parent));
@@ -303,36 +313,6 @@ impl Io {
         Some((inner, guard))
     }
 
-    /// Like [`enter_namespace`](Self::enter_namespace), for a name that no parent allows. Creates
-    /// `/`, because clients can connect to it unless its parent refuses them.
-    pub(crate) fn enter_namespace_without_parent(
-        &self,
-        name: &str,
-    ) -> Option<(Arc<NamespaceInner>, Option<NamespaceGuard>)> {
-        static WARNINGS: WarningLimit = WarningLimit::new();
-        if name == "/" {
-            self.of(name);
-        }
-        let (namespace, guard) = self.enter_namespace(name)?;
-        let is_open = match namespace.parent() {
-            Some(parent) => name == "/" && !parent.checks_each_client(),
-            None if name == "/" => true,
-            None if self.is_child_of_function(name) => false,
-            None if namespace.handlers().standing != Standing::Named => true,
-            None => {
-                if WARNINGS.admit(name) {
-                    warn!(
-                        namespace = name,
-                        "a declared namespace refuses a client that of_when does not accept; if it \
-                         is not a child of that parent, add a handler or a guard to it at startup"
-                    );
-                }
-                false
-            }
-        };
-        is_open.then_some((namespace, guard))
-    }
-
     /// Like [`enter_namespace`](Self::enter_namespace), but creates the namespace as a child of
     /// `parent` if it does not exist.
     pub(crate) fn enter_child_namespace(
@@ -345,14 +325,7 @@ impl Io {
         let (inner, guard) = self.make(name, asked, Origin::Dynamic, Some(parent.clone()), take);
         inner.announced.wait();
         if parent.checks_each_client() || parent.matches(name) {
-            let is_orphan = inner.parent().is_none();
-            let unchecked =
-                if is_orphan { NamespaceHandle(inner.clone()).sockets() } else { Vec::new() };
             self.adopt(parent, &inner);
-            // These clients entered without the parent's checks. They get them when they reconnect.
-            for socket in unchecked.iter().filter(|_| inner.parent().is_some()) {
-                socket.recipient().outbox.close_because(ServerCause::MiddlewareRetry);
-            }
         }
         (inner, guard)
     }

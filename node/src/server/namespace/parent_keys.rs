@@ -103,9 +103,4 @@ impl Io {
     pub(super) fn stored_key(&self, name: &str) -> u64 {
         self.cluster().raft().read_state(|state| state.parent_key(name))
     }
-
-    /// Whether a function of `of_when` has accepted the newest socket of `name`, on any node.
-    pub(super) fn is_child_of_function(&self, name: &str) -> bool {
-        self.stored_key(name) >= FIRST_POSITION_KEY
-    }
 }

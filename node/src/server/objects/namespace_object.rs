@@ -70,19 +70,6 @@ pub(in crate::server) enum Origin {
     Dynamic,
 }
 
-/// What a declared namespace without a parent does with a client: see `namespace/declarations.rs`.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::server) enum Standing {
-    /// The application has only named it, or has added its handlers after startup. If there is a
-    /// function of `of_when`, only clients that a parent accepts can enter.
-    #[default]
-    Named,
-    /// It got handlers or middleware at startup. Clients that no parent accepts can enter too.
-    Configured,
-    /// It never gets a parent.
-    Separate,
-}
-
 pub(crate) struct NamespaceInner {
     pub(crate) adapter: Arc<Adapter>,
     registry: Arc<HandlerRegistry>,
@@ -227,9 +214,10 @@ impl ParentInner {
         }
     }
 
-    /// Makes a namespace a child, unless it has a parent already or must stay separate.
+    /// Makes a namespace a child, unless it has a parent already. A parent of `of_when` never gets
+    /// a public namespace.
     pub(in crate::server) fn adopt(self: &Arc<Self>, child: &Arc<NamespaceInner>) {
-        if child.parent().is_some() || child.handlers().standing == Standing::Separate {
+        if child.parent().is_some() || (self.checks_each_client() && child.handlers().is_public) {
             return;
         }
         let mut children = self.children();
@@ -307,12 +295,22 @@ pub(crate) struct Handlers {
     /// Gets the events that have no handler, in place of companions and fallbacks.
     pub(in crate::server) sink: Option<EventSink>,
     pub(in crate::server) recovery_checker: Option<Arc<dyn RecoveryChecker>>,
-    pub(in crate::server) standing: Standing,
-    /// The application has declared the namespace, so built-in services do not change its standing.
-    pub(in crate::server) is_standing_final: bool,
+    /// Set by [`NamespaceHandle::public`].
+    pub(in crate::server) is_public: bool,
 }
 
 impl Handlers {
+    /// Whether there is no handler and no middleware.
+    pub(in crate::server) fn is_empty(&self) -> bool {
+        let lists =
+            [&self.connect, &self.disconnecting, &self.disconnect, &self.error, &self.fallbacks];
+        lists.iter().all(|list| list.is_empty())
+            && self.events.is_empty()
+            && self.server_events.is_empty()
+            && self.middleware.is_empty()
+            && self.companions.is_empty()
+    }
+
     /// Puts the handlers and the middleware of a parent before the existing ones.
     fn inherit(&mut self, parent: &Self) {
         self.connect.prepend_all(&parent.connect);
