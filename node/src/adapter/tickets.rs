@@ -96,7 +96,7 @@ impl<'a> LookAhead<'a> {
 
     fn add(&mut self, socket: &SocketId, rooms: &[ByteString], session: Option<&SessionValue>) {
         let keys = self.local.session_keys();
-        let entries = session.into_iter().flat_map(|session| keys.entries(&session.object));
+        let entries = session.into_iter().flat_map(|session| keys.entries(session));
         self.added.extend(entries.map(|entry| keys.hash_of(&entry)));
         self.added.extend(rooms.iter().map(|room| room_hash(room)));
         self.added.insert(room_hash(socket.as_str()));

@@ -215,7 +215,7 @@ describe("a living worker", { concurrency: 2 }, () => {
     assert.deepEqual(values, ["offset", "in flight", "end"]);
   });
 
-  test("has the session writes of a message merged, except across a filter and at the limit", async (t) => {
+  test("has 2,000 session writes applied in order, without a copy of the session for each one", async (t) => {
     const cluster = await startCluster(t, 1);
     const [node] = cluster.nodes;
     const worker = await countedWorker(t, cluster, node);
@@ -225,9 +225,10 @@ describe("a living worker", { concurrency: 2 }, () => {
     const ifSet = (key) => ["where", { [key]: 1 }, ...emit(key)];
     const peakMiB = () => readFileSync(`/proc/${node.child.pid}/status`, "utf8").match(/VmHWM:\s+(\d+)/)[1] / 1024;
     const before = peakMiB();
-    const many = Array.from({ length: 2000 }, (_, at) => [write({ [`k${at}`]: 1 }), ["join", number, [`r${at}`]]]);
+    const many = Array.from({ length: 2000 }, (_, at) => write({ [`k${at}`]: 1 }));
     const large = write({ large: "x".repeat(60_000) });
-    worker.send(...many.flat(), ifSet("k0"), write({}, ["k0"]), large, write({ last: 1 }));
+    for (const frame of many) worker.send(frame);
+    worker.send(ifSet("k0"), write({}, ["k0"]), large, write({ last: 1 }));
     worker.send(...["k0", "k1999", "last"].map(ifSet));
     await untilValue("last");
     assert.deepEqual(values, ["k0", "k1999", "last"]);

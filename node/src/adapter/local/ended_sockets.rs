@@ -96,7 +96,7 @@ impl EndedSockets {
         let is_user = |it: &&Value| {
             it.is_number() || it.as_str().is_some_and(|it| it.len() <= MAX_USER_BYTES)
         };
-        let user = session.and_then(|it| it.object.get(USER_KEY)).filter(is_user);
+        let user = session.and_then(|it| it.get(USER_KEY)).filter(is_user);
         let mut bytes = 0;
         let fitting = rooms.iter().take_while(|room| {
             bytes += room_bytes(room);

@@ -293,7 +293,7 @@ impl Local {
             for socket in shard.locked().sockets.iter().flatten() {
                 let rooms = socket.rooms.iter().map(|room| &**room);
                 let rooms = rooms.chain([socket.recipient.id.as_str()]).map(room_hash);
-                let entries = socket.session.iter().flat_map(|it| self.keys.entries(&it.object));
+                let entries = socket.session.iter().flat_map(|it| self.keys.entries(it));
                 if rooms.chain(entries.map(|entry| self.keys.hash_of(&entry))).any(&is_meant) {
                     found.push(socket.recipient.clone());
                 }

@@ -118,10 +118,10 @@ impl Shard {
     ) {
         self.values.change(slot, before, after);
         // A value that stays must keep its hash, which other threads read without the shard's lock.
-        for entry in after.into_iter().flat_map(|session| self.keys.entries(&session.object)) {
+        for entry in after.into_iter().flat_map(|session| self.keys.entries(session)) {
             self.hashes.add(self.keys.hash_of(&entry));
         }
-        for entry in before.into_iter().flat_map(|session| self.keys.entries(&session.object)) {
+        for entry in before.into_iter().flat_map(|session| self.keys.entries(session)) {
             self.hashes.remove(self.keys.hash_of(&entry));
         }
     }
@@ -379,7 +379,7 @@ impl<'a> Checks<'a> {
         socket.recipient.is_served_by(self.worker)
             && !self.except.exclude(|| socket.recipient.id, &socket.rooms, is_in)
             && self.target.filter.as_ref().is_none_or(|filter| match &socket.session {
-                Some(session) => filter.matches(&session.object),
+                Some(session) => filter.matches_by(|key| session.get(key)),
                 // A session that was never written is an empty object.
                 None => filter.pairs().is_empty(),
             })

@@ -15,9 +15,7 @@ fn recipient() -> Arc<Recipient> {
 }
 
 fn session(value: serde_json::Value) -> Option<Arc<SessionValue>> {
-    let text = value.to_string().into();
-    let serde_json::Value::Object(object) = value else { panic!("a session is an object") };
-    Some(Arc::new(SessionValue { text, object }))
+    Some(Arc::new(SessionValue::parse(&value.to_string()).expect("a session is an object")))
 }
 
 fn met(local: &Local, target: &Target, plane: Plane) -> Vec<SocketId> {

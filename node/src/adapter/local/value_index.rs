@@ -45,7 +45,7 @@ struct KeyIndex {
 }
 
 fn hash_in(session: Option<&SessionValue>, key: &str) -> Option<TargetHash> {
-    value_hash(key, session?.object.get(key)?)
+    value_hash(key, session?.get(key)?)
 }
 
 impl ValueIndex {

@@ -41,7 +41,6 @@ use crate::util::lock::Lock as _;
 use calls::data_with_rooms::DataWithRooms;
 use calls::execute::{CallHistory, Execution};
 use calls::incoming::Incoming;
-use calls::session_writes::SessionWrites;
 use cores::link_phase::LinkStep;
 use cores::open_requests::TaskResponse;
 use link::Link;
@@ -67,7 +66,6 @@ struct WorkerAgent {
     listing: WorkerListing,
     history: CallHistory,
     data: DataWithRooms,
-    session_writes: SessionWrites,
     server_events: ServerEvents,
     moves: MoveRequests,
     load: LoadReporter,
@@ -84,7 +82,6 @@ impl WorkerAgent {
             listing: WorkerListing::default(),
             history: CallHistory::default(),
             data: DataWithRooms::default(),
-            session_writes: SessionWrites::default(),
             server_events: ServerEvents::default(),
             moves: MoveRequests::default(),
             load: LoadReporter::default(),

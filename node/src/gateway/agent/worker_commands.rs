@@ -44,9 +44,8 @@ impl WorkerAgent {
                 self.link.cluster.raft().proposals().defer_group(limit);
             }
             while self.has_ready_frame()
-                && let Some(mut frame) = self.incoming.frames.pop_front()
+                && let Some(frame) = self.incoming.frames.pop_front()
             {
-                self.session_writes.merge(&self.link, &mut frame, &mut self.incoming.frames);
                 self.run_call(frame);
                 self.link.park_calls();
             }
@@ -118,7 +117,6 @@ impl WorkerAgent {
         let Self { link, channels, requests, listing, server_events, load, .. } = self;
         match frame.command {
             Some(WorkerCommand::Gap) => return self.execution(frame.call).run_gap(),
-            Some(WorkerCommand::Merged) => return link.log_number(frame.call),
             Some(command) if (1..=link.hello.calls.sent).contains(&frame.call) => {
                 return self.execution(frame.call).run_resent(command);
             }

@@ -165,8 +165,6 @@ pub(crate) enum WorkerCommand {
     NamedData(SocketId, Option<u64>, Option<ByteString>),
     /// The worker has dropped calls at this place, because its buffer was full.
     Gap,
-    /// Replaces a session write that the agent has merged into an earlier one.
-    Merged,
     /// With the number that the worker has given to this request. The protocol calls it `ask`.
     /// With the time that the application still waits, if it has a limit.
     Fetch(Selection, u64, Option<Duration>),

@@ -227,7 +227,7 @@ impl Observer for Recorder {
             SocketChange::Left(rooms) => ("leave", Some(rooms), None),
             SocketChange::Session(session) => ("session", None, Some(session)),
         };
-        let user = session.and_then(|session| session.object.get(USER_KEY));
+        let user = session.and_then(|session| session.get(USER_KEY));
         for watch in self.watches.load().iter().filter(|_| !self.is_hidden(namespace)) {
             if watch.filter.all
                 && watch.filter.shows_name(CONNECT_EVENT)
@@ -251,7 +251,7 @@ impl Observer for Recorder {
                 recording.sockets.insert(id, watched(namespace, socket, user.or(stored.as_ref())));
             }
             recording.add_for(id, Budget::Changes, kind, |entry| {
-                let keys = session.map(|session| names(session.object.keys()));
+                let keys = session.map(|session| names(session.object().keys()));
                 entry.with(json!({"rooms": rooms.map(names), "session_keys": keys}))
             });
             if ends {

@@ -12,6 +12,7 @@ use crate::state::change::outcome::Outcome;
 use crate::state::change::session_merge::SessionMerge;
 use crate::state::change::session_value::SessionValue;
 use crate::state::recovery::socket_rights::RightsEvent;
+use crate::state::sessions::row::SessionRow;
 
 impl State {
     pub(in crate::state) fn session_put(
@@ -22,15 +23,29 @@ impl State {
         effects: &mut Effects,
     ) -> Outcome {
         let id = session.to_bits();
-        let before = self.sessions.get(&id).cloned();
-        match self.sessions.put(id, expected, text, context.owner.node ^ salt, context.stamp_ms) {
-            Ok((revision, value)) => {
-                self.note_session(&id, context.position, before.as_ref(), Some(&value));
-                self.push_session_changes(&id, &value, effects);
-                Outcome::Written { revision }
+        match self.sessions.check_put(&id, expected, text) {
+            Ok(value) => {
+                Outcome::Written { revision: self.write_session(context, id, value, salt, effects) }
             }
             Err(refusal) => refusal,
         }
+    }
+
+    /// Returns the new revision.
+    fn write_session(
+        &mut self,
+        context: ChangeContext,
+        id: SessionBits,
+        value: SessionValue,
+        salt: u64,
+        effects: &mut Effects,
+    ) -> u64 {
+        let before = self.sessions.get(&id).cloned();
+        let value = Arc::new(value);
+        let revision = self.sessions.put(id, &value, context.owner.node ^ salt, context.stamp_ms);
+        self.note_session(&id, context.position, before.as_ref(), Some(&value));
+        self.push_session_changes(&id, &value, effects);
+        revision
     }
 
     pub(super) fn session_merge(
@@ -61,25 +76,18 @@ impl State {
         let (mut outcome, hashes) = (Outcome::Applied, OnceCell::new());
         for id in sessions {
             self.drop_ended_of_session(&id);
-            let (revision, before) = match self.sessions.get(&id) {
-                Some(row) => (row.revision, row.value()),
-                None => (0, SessionValue::empty()),
-            };
-            let mut object = before.object.clone();
-            merge.edit.apply_to(&mut object);
-            if object == before.object {
+            let before = self.sessions.get(&id).map_or_else(SessionValue::empty, SessionRow::value);
+            let Some(value) = before.edited(&merge.edit) else {
                 self.note_given_values(&id, merge, &hashes);
                 continue;
-            }
-            let text = serde_json::to_string(&object).expect("a JSON object is JSON");
+            };
             let is_full = self.sessions.bytes() >= merge.max_total_bytes;
-            let is_large = text.len() as u64 > merge.max_bytes;
-            if (is_full || is_large) && text.len() > before.text.len() {
+            let is_large = value.text_len() as u64 > merge.max_bytes;
+            if (is_full || is_large) && value.text_len() > before.text_len() {
                 outcome = if is_large { Outcome::SessionTooLarge } else { Outcome::SessionsFull };
                 continue;
             }
-            let write = (SessionId::from_bits(id), revision, merge.salt);
-            self.session_put(context, write, &text, effects);
+            self.write_session(context, id, value, merge.salt, effects);
             self.note_given_values(&id, merge, &hashes);
         }
         outcome

@@ -3,6 +3,7 @@
 pub(super) mod calls;
 pub(super) mod change_kinds;
 pub(super) mod copy_data;
+pub(super) mod edited_session;
 pub(super) mod exclusions;
 pub(super) mod feature_level;
 pub(super) mod id;

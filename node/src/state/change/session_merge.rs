@@ -35,45 +35,8 @@ impl SessionEdit {
         session.extend(self.set.clone());
     }
 
-    /// Makes this edit also have the effect of a later one.
-    pub(crate) fn append(&mut self, later: Self) {
-        for key in &later.remove {
-            self.set.shift_remove(key);
-        }
-        self.remove.extend(later.remove);
-        self.set.extend(later.set);
-    }
-
     /// `set` as JSON.
     pub(crate) fn set_text(&self) -> String {
         serde_json::to_string(&self.set).expect("a JSON object is JSON")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn appended_edit_gives_the_same_session_as_both_edits() {
-        let edit = |set: Value, remove: &[&str]| SessionEdit {
-            set: serde_json::from_value(set).unwrap(),
-            remove: remove.iter().map(ToString::to_string).collect(),
-        };
-        let edits = [
-            edit(json!({"a": 1, "c": 1}), &[]),
-            edit(json!({"b": 2}), &["a"]),
-            edit(json!({"a": 3}), &["a", "c"]),
-        ];
-        for (first, second) in edits.iter().flat_map(|it| edits.iter().map(move |to| (it, to))) {
-            let mut separate = edit(json!({"a": 0, "b": 0}), &[]).set;
-            let (mut merged, mut both) = (separate.clone(), first.clone());
-            [first, second].iter().for_each(|edit| edit.apply_to(&mut separate));
-            both.append(second.clone());
-            both.apply_to(&mut merged);
-            assert!(merged.iter().eq(&separate), "{first:?}, {second:?}");
-        }
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use smallvec::SmallVec;
 
 use super::Presence;
@@ -24,6 +24,7 @@ use crate::state::change::login::{MAX_USER_BYTES, USER_KEY};
 use crate::state::change::presence::{
     Audience, MemberKey, NO_AUDIENCE, PresenceRooms, PresenceStep, RoomKey,
 };
+use crate::state::change::session_value::SessionValue;
 use crate::state::sessions::SessionTable;
 use crate::state::sessions::row::SessionRow;
 use crate::state::sockets::SocketRow;
@@ -430,7 +431,7 @@ impl Rows {
         if rooms.is_empty() {
             return None;
         }
-        let session = &self.sessions.get(&row.session)?.object();
+        let session = &self.sessions.get(&row.session)?.value();
         let user = user_of(session.get(USER_KEY)?)?;
         let info = info_of(session, &rules.keys);
         let namespace = &*row.scope.namespace;
@@ -449,8 +450,9 @@ pub(super) fn user_of(value: &Value) -> Option<Arc<str>> {
     }
 }
 
-fn info_of(session: &Map<String, Value>, keys: &[String]) -> Arc<str> {
-    let shown: BTreeMap<_, _> = keys.iter().filter_map(|key| session.get_key_value(key)).collect();
+fn info_of(session: &SessionValue, keys: &[String]) -> Arc<str> {
+    let shown: BTreeMap<_, _> =
+        keys.iter().filter_map(|key| Some((key, session.get(key)?))).collect();
     let text = serde_json::to_string(&shown).expect("a session is JSON");
     if text.len() > MAX_INFO_BYTES { "null".into() } else { text.into() }
 }

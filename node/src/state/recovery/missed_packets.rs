@@ -138,7 +138,7 @@ fn is_match(
         && !packet.names_any(packet.excluded_numbers(), rooms())
         && packet.filter().is_none_or(|filter| {
             match history.session_at(packet.position, session) {
-                Some(session) => filter.matches(&session.object),
+                Some(session) => filter.matches_by(|key| session.get(key)),
                 // A session that nobody has written is an empty object.
                 None => filter.pairs().is_empty(),
             }

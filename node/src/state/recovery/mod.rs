@@ -553,8 +553,8 @@ impl RecoveryWindow {
 /// The rights to the values that a session had `before`, and lacks `now`.
 fn lost_values(before: &SessionValue, now: Option<&SessionValue>) -> Vec<RightHash> {
     let mut lost = Vec::new();
-    for (key, old) in &before.object {
-        let new = now.and_then(|now| now.object.get(key));
+    for (key, old) in before.entries() {
+        let new = now.and_then(|now| now.get(key));
         if new != Some(old) {
             let mut kept = new.map(|new| rights_to_value(key, new)).unwrap_or_default();
             kept.sort_unstable();

@@ -169,7 +169,7 @@ impl SocketHistory {
         self.versions.retain(|(until, _)| *until > oldest);
         self.versions.push((position, before));
         let len = |(_, value): &(LogPosition, Option<Arc<SessionValue>>)| {
-            value.as_ref().map_or(0, |value| value.text.len())
+            value.as_ref().map_or(0, |value| value.text_len())
         };
         let mut bytes: usize = self.versions.iter().map(len).sum();
         while self.versions.len() > MAX_PAST || bytes > MAX_PAST_BYTES {

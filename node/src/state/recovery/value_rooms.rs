@@ -45,7 +45,7 @@ impl WindowKeys {
 
     /// The rooms of a socket with this session.
     pub(super) fn rooms_of(&self, session: Option<&SessionValue>) -> SmallVec<ValueRoom, 2> {
-        let room = |key: &str| digest_of(key, session?.object.get(key)?);
+        let room = |key: &str| digest_of(key, session?.get(key)?);
         self.0.iter().filter_map(|(key, _)| room(key)).collect()
     }
 

@@ -6,12 +6,13 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, LazyLock};
 
 use imbl::OrdSet;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use smallvec::SmallVec;
 
 use super::row::SessionRow;
 use crate::state::change::id::SessionBits;
+use crate::state::change::session_value::SessionValue;
 use crate::state::change::target::SessionFilter;
 use crate::state::change::ticket::TargetHash;
 
@@ -124,7 +125,7 @@ impl SessionKeys {
     /// The index entries of a session.
     pub(crate) fn entries<'a>(
         &'a self,
-        session: &'a Map<String, Value>,
+        session: &'a SessionValue,
     ) -> impl Iterator<Item = IndexEntry> + 'a {
         let value_of = |key: &str| session.get(key).and_then(Scalar::of);
         (0..)

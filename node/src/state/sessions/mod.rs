@@ -44,7 +44,7 @@ pub(super) const SPARE_AFTER_MS: u64 = 10_000;
 impl SessionRow {
     /// Whether the session outlives its sockets, although it has no values.
     fn is_kept_and_empty(&self) -> bool {
-        self.keep_ms > 0 && self.text() == "{}"
+        self.keep_ms > 0 && self.text_len() == "{}".len()
     }
 
     /// Whether such a session, if it has no socket, has been unused for [`SPARE_AFTER_MS`].
@@ -135,36 +135,43 @@ impl IdleRows {
 /// value costs much more than its text.
 ///
 /// Most rows keep no parsed object. But this number decides outcomes, so it must not change.
-fn estimated_bytes(text: &str) -> u64 {
-    let values = text.bytes().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count();
-    (512 + 2 * text.len() + 128 * values) as u64
+fn estimated_bytes(row: &SessionRow) -> u64 {
+    let size = row.size();
+    (512 + 2 * size.bytes + 128 * size.values) as u64
 }
 
 impl SessionTable {
-    /// Writes a value if the session's revision is `expected`. `mark` identifies the write, as in
-    /// [`next_revision`]. Returns the new revision and value.
+    /// Parses the text of a write, if the session's revision is `expected`.
+    pub(super) fn check_put(
+        &self,
+        id: &SessionBits,
+        expected: u64,
+        text: &str,
+    ) -> Result<SessionValue, Outcome> {
+        let revision = self.rows.get(id).map_or(0, |row| row.revision);
+        if revision != expected {
+            return Err(Outcome::Conflict { revision, value: self.text(id) });
+        }
+        SessionValue::parse(text)
+            .ok_or_else(|| Outcome::UnreadableSession { revision, value: self.text(id) })
+    }
+
+    /// Writes a value. `mark` identifies the write, as in [`next_revision`]. Returns the new revision.
     pub(super) fn put(
         &mut self,
         id: SessionBits,
-        expected: u64,
-        text: &str,
+        value: &Arc<SessionValue>,
         mark: u64,
         stamp_ms: u64,
-    ) -> Result<(u64, Arc<SessionValue>), Outcome> {
+    ) -> u64 {
         let numbers = self.rows.get(&id).map(|row| (row.revision, row.expires_ms, row.keep_ms));
         let (revision, expires_ms, keep_ms) = numbers.unwrap_or_default();
-        if revision != expected {
-            return Err(Outcome::Conflict { revision, value: self.text(&id) });
-        }
-        let Some(value) = SessionValue::parse(text).map(Arc::new) else {
-            return Err(Outcome::UnreadableSession { revision, value: self.text(&id) });
-        };
         let revision = next_revision(revision, mark);
-        let mut row = SessionRow::new(&value, revision);
+        let mut row = SessionRow::new(value, revision);
         (row.expires_ms, row.keep_ms) = (expires_ms, keep_ms);
         row.restart_lifetime(stamp_ms, self.in_use(&id));
         self.insert(id, row);
-        Ok((revision, value))
+        revision
     }
 
     /// Restarts the session's lifetime. If `keep_ms` is not 0, it becomes the session's new
@@ -195,7 +202,7 @@ impl SessionTable {
     /// Removes a session, even if sockets use it. Returns the removed row.
     pub(super) fn destroy(&mut self, id: &SessionBits) -> Option<SessionRow> {
         let row = self.rows.remove(id)?;
-        self.bytes -= estimated_bytes(row.text());
+        self.bytes -= estimated_bytes(&row);
         self.idle.remove(*id, &row);
         self.index.change(*id, Some(&row), None);
         Some(row)
@@ -209,9 +216,9 @@ impl SessionTable {
             self.idle.insert(id, &row);
         }
         let before = self.rows.insert(id, row.clone());
-        if before.as_ref().is_none_or(|before| before.text() != row.text()) {
-            self.bytes += estimated_bytes(row.text());
-            self.bytes -= before.as_ref().map_or(0, |row| estimated_bytes(row.text()));
+        if before.as_ref().is_none_or(|before| !before.shares_value_with(&row)) {
+            self.bytes += estimated_bytes(&row);
+            self.bytes -= before.as_ref().map_or(0, estimated_bytes);
             self.index.change(id, before.as_ref(), Some(&row));
         }
     }
@@ -240,7 +247,7 @@ impl SessionTable {
     pub(super) fn spare(&self, now_ms: u64) -> impl Iterator<Item = (&SessionBits, u64, u64)> {
         self.idle.empty.iter().filter_map(move |(_, id)| {
             let row = self.rows.get(id).filter(|row| row.is_spare(now_ms))?;
-            Some((id, row.revision, estimated_bytes(row.text())))
+            Some((id, row.revision, estimated_bytes(row)))
         })
     }
 
@@ -266,7 +273,7 @@ impl SessionTable {
             Some(AbandonedSession {
                 id: SessionId::from_bits(*id),
                 since_ms: expires_ms.saturating_sub(SESSION_TTL_MS),
-                bytes: estimated_bytes(self.rows.get(id)?.text()),
+                bytes: estimated_bytes(self.rows.get(id)?),
             })
         })
     }

@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::{Map, Value};
 
+use crate::state::change::edited_session::TextSize;
 use crate::state::change::session_value::SessionValue;
 use crate::state::change::target::SessionFilter;
 
@@ -50,10 +51,10 @@ enum StoredValue {
 
 impl SessionRow {
     pub(super) fn new(value: &Arc<SessionValue>, revision: u64) -> Self {
-        let value = if value.text.len() > MAX_UNPARSED_BYTES {
+        let value = if value.text_len() > MAX_UNPARSED_BYTES {
             StoredValue::Parsed(value.clone())
         } else {
-            StoredValue::Text((*value.text).into())
+            StoredValue::Text((**value.text()).into())
         };
         Self::of(value, revision)
     }
@@ -76,7 +77,30 @@ impl SessionRow {
     pub(crate) fn text(&self) -> &str {
         match &self.value {
             StoredValue::Text(text) => text,
-            StoredValue::Parsed(value) => &value.text,
+            StoredValue::Parsed(value) => value.text(),
+        }
+    }
+
+    pub(crate) fn text_len(&self) -> usize {
+        match &self.value {
+            StoredValue::Text(text) => text.len(),
+            StoredValue::Parsed(value) => value.text_len(),
+        }
+    }
+
+    pub(super) fn size(&self) -> TextSize {
+        match &self.value {
+            StoredValue::Text(text) => TextSize::of(text),
+            StoredValue::Parsed(value) => value.size(),
+        }
+    }
+
+    /// Whether both rows certainly have the same value. It does not compare long sessions.
+    pub(super) fn shares_value_with(&self, other: &Self) -> bool {
+        match (&self.value, &other.value) {
+            (StoredValue::Text(own), StoredValue::Text(other)) => own == other,
+            (StoredValue::Parsed(own), StoredValue::Parsed(other)) => Arc::ptr_eq(own, other),
+            _ => false,
         }
     }
 
@@ -84,14 +108,14 @@ impl SessionRow {
     pub(crate) fn shared_text(&self) -> ByteString {
         match &self.value {
             StoredValue::Text(text) => (**text).into(),
-            StoredValue::Parsed(value) => value.text.clone(),
+            StoredValue::Parsed(value) => value.text().clone(),
         }
     }
 
     pub(crate) fn object(&self) -> Cow<'_, Map<String, Value>> {
         match &self.value {
             StoredValue::Text(text) => Cow::Owned(serde_json::from_str(text).unwrap_or_default()),
-            StoredValue::Parsed(value) => Cow::Borrowed(&value.object),
+            StoredValue::Parsed(value) => value.object(),
         }
     }
 
@@ -108,7 +132,7 @@ impl SessionRow {
     pub(crate) fn get(&self, key: &str) -> Option<Cow<'_, Value>> {
         match &self.value {
             StoredValue::Text(text) => read_key(text, key).ok()?.map(Cow::Owned),
-            StoredValue::Parsed(value) => value.object.get(key).map(Cow::Borrowed),
+            StoredValue::Parsed(value) => value.get(key).map(Cow::Borrowed),
         }
     }
 
@@ -186,7 +210,7 @@ mod tests {
             let parsed = Arc::new(parsed.unwrap());
             assert_eq!((&row, &row.value()), (&SessionRow::new(&parsed, 1), &parsed));
             for key in ["a", "b", "c", ""] {
-                assert_eq!(row.get(key).as_deref(), parsed.object.get(key), "{key} of {text}");
+                assert_eq!(row.get(key).as_deref(), parsed.get(key), "{key} of {text}");
             }
             assert_eq!(Arc::ptr_eq(&row.value(), &row.value()), text == long);
         }

@@ -161,7 +161,7 @@ pub(super) fn encode_socket(id: &SocketBits, history: &SocketHistory) -> proto::
             .iter()
             .map(|(until, value)| proto::Version {
                 until: Some(encode_position(*until)),
-                value: value.as_ref().map(|value| value.text.to_string()),
+                value: value.as_ref().map(|value| value.text().to_string()),
             })
             .collect(),
     }
@@ -210,7 +210,7 @@ fn encode_disconnect((id, kept): (&SocketBits, &Arc<KeptDisconnect>)) -> proto::
         pid: Bytes::copy_from_slice(&kept.pid),
         place: Some(encode_position(kept.position)),
         stamp_ms: kept.stamp_ms,
-        session: kept.session.as_ref().map(|value| value.text.to_string()),
+        session: kept.session.as_ref().map(|value| value.text().to_string()),
         is_unsent: kept.is_unsent,
     }
 }

@@ -105,7 +105,7 @@ fn claim_needs_all_old_rights_and_adds_only_the_new_ones() {
     let more = json!({"role": "admin", "groups": [2, 1]});
     assert_eq!(step(&mut log, 2, recovery(1, &["a", "b", "c"], &more)).outcome, Outcome::Applied);
     assert_eq!(log.rooms_of_socket(1), ["a", "c"]);
-    let text = &log.state.session(session(1)).unwrap().value.text;
+    let text = &log.state.session(session(1)).unwrap().value.text().to_string();
     assert_eq!(text, r#"{"role":"guest","groups":[2,1]}"#);
     assert_eq!(step(&mut log, 3, recovery(1, &["a", "b"], &old)).outcome, FEWER_RIGHTS);
     step(&mut log, 3, disconnect(1));

@@ -425,7 +425,7 @@ fn session_is_written_if_its_revision_is_the_expected_one() {
         panic!("one socket uses the session: {:?}", written.effects)
     };
     assert_eq!((*changed, *owner), (socket(1), log.owner(1)));
-    assert_eq!(value.object["name"], json!("ann"));
+    assert_eq!(value.object()["name"], json!("ann"));
 
     let late = log.propose(1, put(1, 0, r#"{"name":"bob"}"#));
     let value = ByteString::from(r#"{"name":"ann"}"#);
@@ -492,7 +492,7 @@ fn new_socket_gets_the_value_of_its_session() {
     let [Effect::SocketUp { value: Some(value), rooms: joined, .. }] = &up.effects[..] else {
         panic!("the session was written: {:?}", up.effects)
     };
-    assert_eq!(value.object["a"], json!(1));
+    assert_eq!(value.object()["a"], json!(1));
     assert_eq!(*joined, rooms(&["a"]));
 }
 
@@ -552,7 +552,7 @@ fn kept_session_is_created_with_its_first_socket_and_outlives_the_last() {
     let [Effect::SocketUp { value: Some(value), .. }] = &up.effects[..] else {
         panic!("the session is there: {:?}", up.effects)
     };
-    assert!(value.object.is_empty());
+    assert!(value.object().is_empty());
     assert_eq!(log.revision(1), next_revision(0, 1));
     log.propose_at(2, 1100, with_kept_session(2, 1, 0));
     log.propose(1, put(1, next_revision(0, 1), r#"{"a":1}"#));
@@ -605,7 +605,7 @@ fn destroyed_session_is_empty_for_its_sockets() {
     let [Effect::SessionChanged { socket: told, value, .. }] = &destroyed.effects[..] else {
         panic!("one socket uses it: {:?}", destroyed.effects)
     };
-    assert_eq!((*told, &*value.text), (socket(1), "{}"));
+    assert_eq!((*told, &**value.text()), (socket(1), "{}"));
     assert_eq!(log.state.matching("/", &target), []);
     let again = log.propose(2, Change::SessionDestroy { session: session(1) });
     assert_eq!(again.outcome, Outcome::UnknownSession);

@@ -384,7 +384,7 @@ impl Model {
                 || SocketId::from_bits(*id).as_str() == room
         };
         let object = |row: &ModelSocket| {
-            SessionValue::parse(self.session_text(&row.session)).unwrap().object
+            SessionValue::parse(self.session_text(&row.session)).unwrap().object().into_owned()
         };
         self.sockets
             .iter()
@@ -459,7 +459,7 @@ impl Model {
         assert_eq!(state.sessions_len(), self.sessions.len());
         for (id, session) in state.sessions() {
             let row = &self.sessions[&id.to_bits()];
-            let value = (session.revision, &*session.value.text);
+            let value = (session.revision, &**session.value.text());
             assert_eq!(value, (row.revision, &*row.text));
             assert_eq!((session.expires_ms, session.keep_ms), (row.expires_ms, row.keep_ms));
         }

@@ -40,7 +40,7 @@ impl Log {
     }
 
     fn text_of_session(&self, n: u8) -> String {
-        self.state.session(session(n)).unwrap().value.text.to_string()
+        self.state.session(session(n)).unwrap().value.text().to_string()
     }
 }
 

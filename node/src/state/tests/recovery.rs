@@ -654,7 +654,9 @@ impl History {
                 if self.log.state.socket(socket(n)).is_some() {
                     let revision = self.log.revision(n);
                     self.propose(1, put(n, revision, text));
-                    self.model.sessions.insert(n, SessionValue::parse(text).unwrap().object);
+                    self.model
+                        .sessions
+                        .insert(n, SessionValue::parse(text).unwrap().object().into_owned());
                 }
             }
             Step::Packet(target) => {

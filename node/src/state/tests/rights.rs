@@ -231,7 +231,7 @@ proptest! {
             let found = log.rooms_of_socket(model.number);
             prop_assert_eq!(BTreeSet::from_iter(found), BTreeSet::from_iter(names));
             let session = log.state.session(session(model.number)).unwrap();
-            prop_assert_eq!(json!(session.value.object), values);
+            prop_assert_eq!(json!(session.value.object()), values);
         }
     }
 }

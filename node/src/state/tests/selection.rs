@@ -39,7 +39,7 @@ fn compare_with_scan(state: &State, namespace: &str, target: &Target) {
     let scanned = state.sockets().filter(|socket| {
         let is_in =
             |room: &ByteString| room == socket.id().as_str() || socket.rooms().any(|it| room == it);
-        let session = &state.session(socket.session()).unwrap().value.object;
+        let session = &state.session(socket.session()).unwrap().value.object().into_owned();
         socket.namespace() == namespace
             && (target.rooms.is_empty() || target.rooms.iter().any(is_in))
             && !target.except.iter().any(is_in)

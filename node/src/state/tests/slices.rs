@@ -129,7 +129,7 @@ fn session_of_several_sockets_is_written_once() {
     log.slice();
     log.propose(2, merge(to(&["half0"]), json!({"seen": true})));
     assert_eq!([log.slice().len(), log.slice().len(), log.state.running_calls()], [1, 1, 0]);
-    assert_eq!(log.state.session(session(1)).unwrap().value.object["seen"], true);
+    assert_eq!(log.state.session(session(1)).unwrap().value.object()["seen"], true);
 }
 
 #[test]

@@ -16,5 +16,4 @@ pub(super) mod packet_check;
 pub(super) mod pending_changes;
 pub(super) mod room_changes;
 pub(super) mod session;
-pub(super) mod session_writes;
 pub(super) mod used_namespace;

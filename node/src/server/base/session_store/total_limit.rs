@@ -50,7 +50,7 @@ impl TotalLimit {
     ) -> Result<(), ErrorKind> {
         let (max_bytes, limit) = (self.0, self.without_dead_nodes(bytes));
         let grows = |state: &State| {
-            session.and_then(|id| state.session_row(id)).is_none_or(|row| bytes > row.text().len())
+            session.and_then(|id| state.session_row(id)).is_none_or(|row| bytes > row.text_len())
         };
         let raft = cluster.raft();
         if raft.read_state(|state| state.sessions_bytes() < limit || !grows(state))
