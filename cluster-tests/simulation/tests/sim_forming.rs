@@ -217,6 +217,7 @@ fn bugs_in_draining_moving_refusing_and_repeating_are_found() {
         ("calls-settle-early", "missed the ticks"),
         ("calls-repeat-twice", "twice or out of order"),
         ("connect-precedes-joins", "connected before its join"),
+        ("barrier-skips-commit", "the old members of"),
     ] {
         let is_found = seeds().any(|seed| {
             let served: Served = simulate("--workers", seed, &["--gateway-bug", bug]);

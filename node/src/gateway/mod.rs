@@ -12,6 +12,7 @@
 //!   disconnects) for clients of all nodes, so that they have one order. It passes the worker's
 //!   *replies* (acks, *verdicts* that accept or refuse a client, `data`, `done`) to the router of
 //!   the client.
+//! - `barrier`: lets a call of the HTTP API wait for the joins and leaves that workers have sent.
 //! - `single`: the rules for the active worker and the standbys of the placement `single`.
 //!
 //! An agent calls the router of its own node directly. It has a *channel* to each other router. A
@@ -50,6 +51,7 @@
 //! `report.rs` says why events wait.
 
 mod agent;
+mod barrier;
 mod config;
 mod fast_map;
 mod placement;
@@ -86,12 +88,14 @@ use crate::state::{Incarnation, NodeId};
 use crate::transport::Pace;
 use crate::util::lock::Lock as _;
 use crate::util::ticks::every;
+use barrier::LocalLinks;
 use fast_map::FastMap;
 use protocol::{ChannelId, Notice, NoticeContent};
 use router::{
     EndOrder, Facts, RemoteWorkers, ReturningClients, Router, RouterShell, Signals, WorkerChoice,
 };
 
+pub(crate) use barrier::Barrier;
 pub use config::GatewayConfig;
 pub use placement::Placement;
 pub(crate) use report::GatewayReport;
@@ -128,6 +132,8 @@ pub(crate) struct Gateway {
     remote_workers: Mutex<RemoteWorkers>,
     /// The agents of this node by their ids.
     agents: Mutex<FastMap<u64, AgentEntry>>,
+    /// How far these agents have come with the barriers of the HTTP API.
+    local_links: Arc<LocalLinks>,
     /// The links of workers that are moving to this node. Locked before `router`.
     arrivals: Mutex<FastMap<u64, Arrival>>,
     /// Has one permit, for the worker that is asked to move to a node with fewer workers.
@@ -233,6 +239,7 @@ impl Gateway {
             node,
             remote_workers: Mutex::default(),
             agents: Mutex::default(),
+            local_links: LocalLinks::start(io.cluster()),
             arrivals: Mutex::default(),
             spreading_permit: Arc::new(Semaphore::new(1)),
             healthy_since: Mutex::default(),

@@ -34,6 +34,8 @@ pub enum GatewayBug {
     CallsRepeatTwice,
     /// A client gets its CONNECT before the worker has run its `connection` handlers.
     ConnectPrecedesJoins,
+    /// An agent passes a barrier before the joins and leaves that it has read are committed.
+    BarrierSkipsCommit,
 }
 
 thread_local! {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::{Extensions, Method};
 
 pub use super::planted::GatewayBug;
-use super::{Gateway, GatewayConfig, NodeDetails, Placement};
+use super::{Barrier, Gateway, GatewayConfig, NodeDetails, Placement};
 use crate::net::BoxedIo;
 use crate::raft::config::ClusterConfig;
 use crate::server::Io;
@@ -47,7 +47,7 @@ pub async fn ask_about_handshake(io: &Io, handshake: Handshake) -> Option<Extens
     }
 }
 
-pub struct SimulatedGateway(Arc<Gateway>);
+pub struct SimulatedGateway(Arc<Gateway>, Barrier);
 
 impl SimulatedGateway {
     pub fn start(io: &Io, placement: Option<Placement>) -> Self {
@@ -68,7 +68,13 @@ impl SimulatedGateway {
             settings: serde_json::Value::Null,
             written_settings: Vec::new(),
         };
-        Self(Gateway::start(io, config, node))
+        Self(Gateway::start(io, config, node), Barrier::start(io.cluster()))
+    }
+
+    /// Waits as the HTTP API does before a read or a direct emit.
+    pub async fn pass_barrier(&self, namespace: &str) {
+        let index = self.1.wait().await;
+        self.1.wait_until_applied(&namespace.into(), index).await;
     }
 
     pub fn serve_worker(&self, stream: BoxedIo) {

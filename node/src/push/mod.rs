@@ -41,7 +41,7 @@ use serde_json::{Map, Value, json};
 use tracing::warn;
 
 use crate::adapter::{Adapter, DeliveryMode, EmitFlags};
-use crate::gateway::Gateway;
+use crate::gateway::{Barrier, Gateway};
 use crate::metrics::push_metrics::{CallName, ErrorCode, FILTER_HINTS};
 use crate::raft::Status;
 use crate::server::{Io, room_names};
@@ -175,6 +175,26 @@ pub(super) fn read_emit(
 }
 
 impl Push {
+    /// Lets the call see the joins and leaves that workers have made before it.
+    async fn wait_for_room_changes(&self, barrier: &Barrier, call: &mut Call) {
+        let uses_only_log = match &*call {
+            Call::Token { .. } | Call::ResetPresence => return,
+            Call::Write(to, write) => !self.skips_log(to, write),
+            Call::Batch(writes) => !writes.iter().any(|(to, write)| self.skips_log(to, write)),
+            _ => false,
+        };
+        let index = barrier.wait().await;
+        if uses_only_log || index == 0 {
+            return;
+        }
+        let targets = call.targets().into_iter().filter_map(|(_, to)| to);
+        let mut namespaces: Vec<_> = targets.map(|to| to.namespace.clone()).collect();
+        namespaces.dedup();
+        for namespace in namespaces {
+            barrier.wait_until_applied(&namespace, index).await;
+        }
+    }
+
     /// `once` is the idempotency key and the digest of the call.
     async fn run(
         &self,

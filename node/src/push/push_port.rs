@@ -30,7 +30,7 @@ use super::calls::{Call, idempotency_key};
 use super::config::PushConfig;
 use super::permissions::Permissions;
 use super::{Answer, Push};
-use crate::gateway::Gateway;
+use crate::gateway::{Barrier, Gateway};
 use crate::metrics::push_metrics::{CallName, ErrorCode};
 use crate::net::{
     Admission, BoxedIo, ClientTls, GuardedAcceptor, bearer, http_server, relay_header,
@@ -58,6 +58,7 @@ static WARNINGS: WarningLimit = WarningLimit::new();
 
 pub(crate) struct PushPort {
     push: Push,
+    barrier: Barrier,
     config: PushConfig,
     /// `openapi.json`, with the keys of `session.index`.
     description: Bytes,
@@ -104,6 +105,7 @@ impl PushPort {
                 gateway,
                 recent_counts: Arc::default(),
             },
+            barrier: Barrier::start(io.cluster()),
             keys: ArcSwap::from_pointee(permissions(&config)),
             anybody: Arc::default(),
             permits: Arc::new(Semaphore::new(config.max_connections)),
@@ -244,8 +246,9 @@ impl PushPort {
         let permissions = &*self.admit(&head.headers, caller)?;
         let (body, permit) = self.bodies.read(body).await?;
         let once = idempotency(&head.headers, permissions, name, &body)?;
-        let call = Call::parse(name, &body)?;
+        let mut call = Call::parse(name, &body)?;
         call.check_events(&self.push.io)?;
+        self.push.wait_for_room_changes(&self.barrier, &mut call).await;
         // From here on, `raft.max_queued_bytes` limits the memory of waiting calls.
         drop((body, permit));
         let answer = self.push.run(call, permissions, once).await?;

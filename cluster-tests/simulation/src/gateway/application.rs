@@ -8,6 +8,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::journal::Journal;
+use super::room_jobs::change_for;
 use super::talker::WELCOMED;
 use super::user_list::Login;
 use super::visitor::{MISSING, SIDE};
@@ -362,6 +363,7 @@ impl<'a> Application<'a> {
             json!(["ack", socket, [], 0, event[4]]),
             json!(["data", socket, data_with(next)]),
         ]);
+        self.unsent.extend(change_for(socket, &label[0], next));
         if next.is_multiple_of(4) {
             let ask = self.ask("send");
             self.unsent.push(json!(["send", socket, ["question"], 0, 0, ask, ACK_TIMEOUT_MS]));

@@ -15,6 +15,7 @@ mod journal;
 mod kept_calls;
 mod late_calls;
 mod process;
+mod room_jobs;
 mod slices;
 mod subscribers;
 mod talker;
@@ -42,6 +43,7 @@ use super::faults::simulated_network;
 use super::machine::{Machine, name, stall_grace};
 use application::{Job, LoginFault};
 use journal::{Journal, Stage};
+use room_jobs::RoomJobs;
 pub use slices::serve_subscribers;
 use subscribers::Subscribers;
 pub use user_faults::{EXCUSED_END, UserFault, serve_users};
@@ -110,6 +112,7 @@ struct Setup {
     user_list: Mutex<UserList>,
     subscribers: Mutex<Subscribers>,
     jobs: Mutex<[Option<Job>; WORKERS.len()]>,
+    room_jobs: RoomJobs,
 }
 
 impl Setup {

@@ -15,7 +15,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use turmoil::net::TcpListener;
 
-use super::{ClientKind, Setup, WORKER_PORT, now_ms, subscribers, talker, users, visitor};
+use super::{
+    ClientKind, Setup, WORKER_PORT, now_ms, room_jobs, subscribers, talker, users, visitor,
+};
 use crate::connection::Connection;
 use crate::machine::{Machine, name};
 
@@ -45,7 +47,10 @@ pub(super) async fn run(setup: Arc<Setup>, machine: Arc<Machine>) -> turmoil::Re
                 subscribers::run(&setup, &io, &backbone.raft, machine.number, &leave).await;
             }
             ClientKind::TalkersAndVisitors => {
-                join_all(places.map(|place| run_clients(&setup, &io, place, &leave))).await;
+                let clients = join_all(places.map(|place| run_clients(&setup, &io, place, &leave)));
+                // Two at a time, so that jobs share barriers.
+                let jobs = join_all([(); 2].map(|()| run_jobs(&setup, &io, &gateway)));
+                tokio::join!(biased; clients, leave.run_until_cancelled(jobs));
             }
         }
     };
@@ -74,6 +79,15 @@ pub(super) async fn run(setup: Arc<Setup>, machine: Arc<Machine>) -> turmoil::Re
     }
     *machine.raft.lock().expect("nothing panics while it holds it") = Weak::new();
     std::future::pending().await
+}
+
+async fn run_jobs(setup: &Setup, io: &Io, gateway: &SimulatedGateway) {
+    while io.ready().is_err() {
+        sleep(PAUSE).await;
+    }
+    // A barrier skips the nodes to which this one has no link yet.
+    sleep(4 * PAUSE).await;
+    room_jobs::run(setup, io, gateway).await;
 }
 
 /// Runs the talkers of a place one after the other, or visitors.

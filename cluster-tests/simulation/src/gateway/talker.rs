@@ -9,6 +9,7 @@ use flotilla::server::Io;
 use tokio::time::Instant;
 
 use super::Setup;
+use super::room_jobs::STALE;
 use crate::connection::{Connection, Received};
 
 /// The room that the `connection` handler of a talker joins.
@@ -45,12 +46,17 @@ pub(super) async fn talk(connection: &mut Connection, io: &Io, place: usize, set
                 question = id.is_multiple_of(2).then_some(id)
             }
             (Some(Received::Event(event, None)), Some(own)) => {
-                let (name, label, link): (String, _, _) =
+                let (name, label, link): (String, (usize, usize), String) =
                     serde_json::from_value(event).expect("the worker's event");
                 if name == "tick" {
                     journal.hear_tick(own, label, setup.has_placement);
                 } else if name == "late" {
                     journal.hear_step(own, label, setup.has_placement);
+                } else if name == STALE {
+                    if label.0 == own {
+                        journal
+                            .violate_if_calm(format!("a job reached the old members of {link:?}"));
+                    }
                 } else {
                     journal.hear(own, label, link);
                 }

@@ -322,6 +322,7 @@ impl Link<'_> {
         self.setup.journal.count_sent(&frames);
         let mut elements = Vec::new();
         for frame in frames {
+            self.setup.room_jobs.note_written(&frame);
             elements
                 .extend(self.calls.keep(&frame, &self.application, runs_again).map(Value::from));
             elements.push(frame);

@@ -84,6 +84,8 @@ pub struct Adapter {
     next_ack_id: AtomicU64,
     /// The log index of the last ticket whose wanted packets the delivery task has chosen.
     pub(super) fetched_index: AtomicU64,
+    /// The highest log index for which `Cluster::wait_until_delivered` has succeeded.
+    delivered_index: AtomicU64,
     /// See `SocketUp::parent`.
     parent_key: AtomicU64,
     pub(super) pending_packets: PendingPackets,
@@ -128,6 +130,7 @@ impl Adapter {
             recovery: recovery.map(|(config, limit)| Recovery::new(config, limit)),
             next_ack_id: AtomicU64::new(0),
             fetched_index: AtomicU64::new(0),
+            delivered_index: AtomicU64::new(0),
             parent_key: AtomicU64::new(0),
             pending_packets: PendingPackets::default(),
             matching_joins: Arc::default(),

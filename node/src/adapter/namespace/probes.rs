@@ -7,6 +7,7 @@
 //! caught up with the sender, and then reports that it has no recipients. If a node gives up
 //! waiting, it does not report.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytestring::ByteString;
@@ -66,6 +67,27 @@ impl Adapter {
 }
 
 impl Cluster {
+    /// Resolves when this node's state, and its sockets in the namespace, have the changes up to
+    /// `index`. Each of these two waits ends after `limit`.
+    pub(crate) async fn wait_until_delivered(
+        &self,
+        namespace: &Namespace,
+        index: u64,
+        limit: Duration,
+    ) {
+        if tokio::time::timeout(limit, self.raft.handed_over(index)).await.is_err() {
+            return;
+        }
+        let Some(adapter) = self.find_adapter(namespace) else { return };
+        let me = [self.raft.node_id()];
+        if adapter.delivered_index.load(Ordering::Acquire) >= index
+            || adapter.unhandled.is_none()
+            || self.send_probe(namespace.clone(), &me, index).answers(limit).await.is_complete
+        {
+            adapter.delivered_index.fetch_max(index, Ordering::Release);
+        }
+    }
+
     pub(super) fn send_probe(
         &self,
         namespace: Namespace,
@@ -102,7 +124,9 @@ impl Cluster {
             uncompressed: false,
         };
         for &peer in peers {
-            if self.peers.send(peer, Message::Broadcast(probe.clone())).is_err() {
+            if peer == self.raft.node_id() {
+                self.handle_broadcast(peer, probe.clone());
+            } else if self.peers.send(peer, Message::Broadcast(probe.clone())).is_err() {
                 self.ack_collectors.feed(key, |collector| collector.handle_unreached(peer));
             }
         }

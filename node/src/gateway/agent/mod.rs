@@ -13,6 +13,7 @@
 //! | `routers/` | exchanges frames and replies with the routers of its clients |
 //! | `moves/` | moves it to another node, or ends its link |
 
+mod barrier;
 mod calls;
 mod cores;
 mod link;
@@ -38,6 +39,7 @@ use super::protocol::{
 use super::{Gateway, WorkerReport};
 use crate::state::NodeId;
 use crate::util::lock::Lock as _;
+use barrier::BarrierProgress;
 use calls::data_with_rooms::DataWithRooms;
 use calls::execute::{CallHistory, Execution};
 use calls::incoming::Incoming;
@@ -70,6 +72,8 @@ struct WorkerAgent {
     moves: MoveRequests,
     load: LoadReporter,
     quiet_timer: QuietTimer,
+    /// Set while barriers wait for this link.
+    barriers: Option<BarrierProgress>,
 }
 
 impl WorkerAgent {
@@ -86,6 +90,7 @@ impl WorkerAgent {
             moves: MoveRequests::default(),
             load: LoadReporter::default(),
             quiet_timer: QuietTimer(Box::pin(sleep_until(Instant::now()))),
+            barriers: None,
         }
     }
 

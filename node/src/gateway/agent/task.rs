@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::WorkerAgent;
+use super::barrier::BarrierProgress;
 use super::cores::link_phase::LinkStep;
 use super::cores::open_requests::TaskResponse;
 use super::cores::waiting_calls::WaitingCalls;
@@ -114,6 +115,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
             return;
         }
     }
+    agent.barriers = Some(BarrierProgress::register(&agent.link));
     agent.link.warn_of_hidden_namespace(&[]);
     let has_stopped = CancellationToken::new();
     let stop_guard = has_stopped.clone().drop_guard();
@@ -152,11 +154,13 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
                 agent.complete_move(state, &mut inputs)
             );
             if let Err(end) = moved {
+                agent.leave_barriers(None);
                 warn!(worker = agent.link.hello.name, reason = %end, "worker is lost");
             }
             agent.finish(inputs, EndCause::Other).await;
         }
         Err(end) => {
+            agent.leave_barriers(None);
             let cause = end.cause();
             if cause != EndCause::Other && agent.moves.plan.target().is_none() {
                 gateway.note_end_of_link(agent.link.id);
@@ -384,6 +388,7 @@ impl WorkerAgent {
         if let Some(end) = &self.link.end {
             return Poll::Ready(Err(end.clone()));
         }
+        self.advance_barriers(context, stream);
         if self.may_read()
             && let Poll::Ready(message) = stream.poll_message(context)
         {
@@ -391,6 +396,9 @@ impl WorkerAgent {
             let frames = parse_message(&text, attachments).ok_or(StreamEnd::Malformed)?;
             self.incoming.frames.extend(frames);
             self.run_incoming();
+            return Poll::Ready(Ok(()));
+        }
+        if self.advance_barriers(context, stream) {
             return Poll::Ready(Ok(()));
         }
         // The write may have made room for answers that were not polled above.

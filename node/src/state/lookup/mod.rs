@@ -289,6 +289,20 @@ impl State {
         self.workers.standing_for(program, has_handlers)
     }
 
+    pub(crate) fn has_workers(&self) -> bool {
+        !self.workers.rows.is_empty()
+    }
+
+    /// The live nodes at which any worker has its link, also one that only emits.
+    pub(crate) fn nodes_with_workers(&self) -> Vec<NodeId> {
+        let owners = self.workers.rows.iter().map(|row| row.owner);
+        let alive = owners.filter(|owner| self.nodes.is_alive(*owner));
+        let mut nodes: Vec<_> = alive.map(|owner| owner.node).collect();
+        nodes.sort_unstable();
+        nodes.dedup();
+        nodes
+    }
+
     /// Whether any worker is listed and has not begun to stop.
     pub(crate) fn has_serving_worker(&self) -> bool {
         self.workers.rows.iter().any(|row| !row.is_draining)

@@ -28,6 +28,12 @@ pub(super) const FULL_DISK_ERRORS: [i32; 2] =
 /// `OPEN_MAX` of macOS.
 const MACOS_OPEN_FILES: u64 = 10_240;
 
+/// An upper bound of the bytes that a socket has received and nobody has read. 0 if there are none,
+/// or if the socket has failed.
+pub(crate) fn unread_bytes(socket: &socket2::Socket) -> usize {
+    rustix::io::ioctl_fionread(socket).map_or(0, |bytes| bytes as usize)
+}
+
 /// The shell command that sets an environment variable. `value` must need no quotes.
 pub(crate) fn export_command(name: &str, value: &str) -> String {
     format!("export {name}={value}")

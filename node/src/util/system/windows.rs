@@ -20,6 +20,14 @@ pub(crate) const KILL_COMMAND: &str = "taskkill /F /PID";
 /// `ERROR_DISK_FULL` and `ERROR_HANDLE_DISK_FULL`.
 pub(super) const FULL_DISK_ERRORS: [i32; 2] = [112, 39];
 
+pub(crate) fn unread_bytes(socket: &socket2::Socket) -> usize {
+    let mut byte = [std::mem::MaybeUninit::uninit()];
+    match socket.set_nonblocking(true).and_then(|()| socket.peek(&mut byte)) {
+        Ok(1..) => socket.recv_buffer_size().unwrap_or(1),
+        _ => 0,
+    }
+}
+
 /// For PowerShell.
 pub(crate) fn export_command(name: &str, value: &str) -> String {
     format!("$env:{name}=\"{value}\"")

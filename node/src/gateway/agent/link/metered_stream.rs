@@ -1,21 +1,47 @@
-//! Notices that bytes move on a worker's stream, also in the middle of a large message.
+//! Tracks the bytes on a worker's stream: whether they move, and whether those that had arrived are read.
 
 use std::io;
 use std::mem;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
+use socket2::Socket;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::coop::has_budget_remaining;
+
+use crate::util::system::unread_bytes;
+
+/// TLS holds fewer bytes than this between the socket and its reader: about two records.
+const TLS_BUFFER_BYTES: usize = 64 << 10;
 
 pub(crate) struct MeteredStream<S> {
     stream: S,
+    /// A second handle of the socket below `stream`. `None` in the simulation.
+    socket: Option<Socket>,
+    /// At most this many bytes before the mark are unread. `None` once the mark is reached.
+    until_mark: Option<usize>,
     has_moved: bool,
     is_blocked: bool,
 }
 
 impl<S> MeteredStream<S> {
-    pub(crate) fn new(stream: S) -> Self {
-        Self { stream, has_moved: false, is_blocked: false }
+    pub(crate) fn new(stream: S, socket: Option<Socket>) -> Self {
+        Self { stream, socket, until_mark: None, has_moved: false, is_blocked: false }
+    }
+
+    /// Marks the end of the bytes that have reached this machine so far.
+    pub(crate) fn mark_arrived_bytes(&mut self) {
+        self.until_mark = Some(self.bytes_in_socket() + TLS_BUFFER_BYTES);
+    }
+
+    /// Whether the reader has got all bytes before the mark, and has then asked for more. The
+    /// WebSocket library asks only when it has no whole frame left.
+    pub(crate) fn has_reached_mark(&self) -> bool {
+        self.until_mark.is_none()
+    }
+
+    fn bytes_in_socket(&self) -> usize {
+        self.socket.as_ref().map_or(0, unread_bytes)
     }
 
     /// Whether the worker has sent bytes since the last call, or has made room in a full stream.
@@ -32,9 +58,17 @@ impl<S: AsyncRead + Unpin> AsyncRead for MeteredStream<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
-        self.has_moved |= buffer.filled().len() > before;
-        Poll::Ready(Ok(()))
+        let result = Pin::new(&mut self.stream).poll_read(context, buffer);
+        let read = buffer.filled().len() - before;
+        self.has_moved |= read > 0;
+        if let Some(left) = self.until_mark {
+            // A read is also pending if tokio has not noticed new bytes yet, or makes the task
+            // yield. In both cases, the task is woken again.
+            let is_empty =
+                result.is_pending() && has_budget_remaining() && self.bytes_in_socket() == 0;
+            self.until_mark = (left > 0 && !is_empty).then_some(left.saturating_sub(read));
+        }
+        result
     }
 }
 
@@ -69,7 +103,7 @@ mod tests {
     #[tokio::test]
     async fn only_bytes_that_the_worker_sends_or_reads_count() {
         let (near, mut worker) = duplex(4);
-        let mut stream = MeteredStream::new(near);
+        let mut stream = MeteredStream::new(near, None);
         assert!(stream.write_all(b"too much").now_or_never().is_none());
         assert!(!stream.take_has_moved());
         worker.read_exact(&mut [0; 2]).await.unwrap();
@@ -78,5 +112,34 @@ mod tests {
         worker.write_all(b"a").await.unwrap();
         stream.read_exact(&mut [0; 1]).await.unwrap();
         assert!(stream.take_has_moved());
+    }
+
+    #[tokio::test]
+    async fn mark_is_not_reached_while_tokio_has_not_noticed_the_bytes() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut worker = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (near, _) = listener.accept().await.unwrap();
+        let socket = socket2::SockRef::from(&near).try_clone().unwrap();
+        let mut stream = MeteredStream::new(near, Some(socket));
+        io::Write::write_all(&mut worker, b"join").unwrap();
+        // The runtime does not poll its sockets meanwhile.
+        while stream.bytes_in_socket() == 0 {
+            std::thread::yield_now();
+        }
+        stream.mark_arrived_bytes();
+        assert!(stream.read(&mut [0; 4]).now_or_never().is_none() && !stream.has_reached_mark());
+        stream.read_exact(&mut [0; 4]).await.unwrap();
+        assert!(!stream.has_reached_mark(), "the reader may not have handled these bytes");
+        assert!(stream.read(&mut [0; 4]).now_or_never().is_none() && stream.has_reached_mark());
+    }
+
+    #[tokio::test]
+    async fn mark_is_reached_on_a_stream_that_is_never_empty() {
+        let mut stream = MeteredStream::new(tokio::io::repeat(0), None);
+        stream.mark_arrived_bytes();
+        stream.read_exact(&mut vec![0; TLS_BUFFER_BYTES]).await.unwrap();
+        assert!(!stream.has_reached_mark());
+        stream.read_exact(&mut [0; 1]).await.unwrap();
+        assert!(stream.has_reached_mark());
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use http::{StatusCode, header};
+use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -84,7 +85,8 @@ impl Gateway {
             upgraded_at: Instant::now(),
             warnings: Arc::default(),
         };
-        if let Ok((stream, Some(hello))) = handshake.upgrade(Either::Right(stream)).await {
+        let stream = MeteredStream::new(Either::Right(stream), None);
+        if let Ok((stream, Some(hello))) = handshake.upgrade(stream).await {
             task::run(handshake.gateway, hello, stream).await;
         }
     }
@@ -153,25 +155,24 @@ impl WorkerHandshake {
         stream: TcpStream,
     ) -> Result<(WorkerStream, Option<Hello>), Box<Error>> {
         stream.set_nodelay(true).map_err(Error::Io)?;
+        let socket = SockRef::from(&stream).try_clone().map_err(Error::Io)?;
         let stream = match &self.gateway.node.tls {
             Some(tls) => Either::Right(BoxedIo::new(tls.accept(stream).await.map_err(Error::Io)?)),
             None => Either::Left(stream),
         };
-        self.upgrade(stream).await
+        self.upgrade(MeteredStream::new(stream, Some(socket))).await
     }
 
     async fn upgrade(
         &mut self,
-        stream: Either<TcpStream, BoxedIo>,
+        stream: MeteredStream<Either<TcpStream, BoxedIo>>,
     ) -> Result<(WorkerStream, Option<Hello>), Box<Error>> {
         let max_bytes = self.gateway.config.max_message_bytes;
         let limits = WebSocketConfig::default()
             .read_buffer_size(READ_BUFFER_BYTES)
             .max_message_size(Some(max_bytes))
             .max_frame_size(Some(max_bytes));
-        let mut socket =
-            accept_hdr_async_with_config(MeteredStream::new(stream), &mut *self, Some(limits))
-                .await?;
+        let mut socket = accept_hdr_async_with_config(stream, &mut *self, Some(limits)).await?;
         let text = socket.next().await.ok_or(Error::ConnectionClosed)??;
         let sent_at = Instant::now().min(self.upgraded_at + HELLO_DELAY);
         let hello = serde_json::from_slice(&text.into_data()).ok();

@@ -192,6 +192,16 @@ impl WorkerStream {
         self.unread.is_some()
     }
 
+    /// Marks the end of the bytes that have reached this machine so far.
+    pub(crate) fn mark_arrived_bytes(&mut self) {
+        self.socket.get_mut().mark_arrived_bytes();
+    }
+
+    /// Whether [`poll_message`](Self::poll_message) has returned each whole message before the mark.
+    pub(crate) fn has_reached_mark(&self) -> bool {
+        self.socket.get_ref().has_reached_mark()
+    }
+
     /// Whether the worker has sent anything during the last heartbeats.
     pub(crate) fn is_heard(&self) -> bool {
         self.unanswered_pings <= RECENT_PINGS

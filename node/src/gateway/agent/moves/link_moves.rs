@@ -144,6 +144,7 @@ impl WorkerAgent {
     ) -> Result<(), StreamEnd> {
         self.send_state(state)?;
         let resumed = self.await_resume(inputs).await;
+        self.leave_barriers(self.moves.plan.target().map(|target| target.node));
         self.moves.spreading_permit = None;
         let worker = self.link.worker;
         // Under one lock, so that the router does not resume a worker that this agent then removes.

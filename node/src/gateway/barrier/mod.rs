@@ -1,0 +1,191 @@
+//! Lets a call of the HTTP API wait for the joins and leaves that workers have already sent.
+//!
+//! A handler may join a room and then start a job that emits to the room. The join is in the socket
+//! of the worker's link before the job starts, but the worker's node may not have read it yet. So
+//! each call first passes a *barrier*:
+//!
+//! 1. The call's node asks each node that has workers (this file). All waiting calls share a *round*
+//!    of these requests.
+//! 2. That node wakes its agents (`local_links.rs`).
+//! 3. Each agent reads the bytes that have arrived on its link, and waits for the commit of the joins
+//!    and leaves up to that point (`../agent/barrier.rs`). The worker is not involved, because its
+//!    handler may be blocked on the job.
+//!
+//! `patience.rs` decides when calls stop waiting for a silent node.
+
+mod local_links;
+mod patience;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, join_all};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout};
+use tracing::warn;
+
+use crate::adapter::Cluster;
+use crate::state::{Namespace, NodeId, State};
+use crate::util::fairness::yield_to_ready;
+use crate::util::limits::WarningLimit;
+use crate::util::lock::Lock as _;
+use local_links::{Passed, Progress, WAIT_FOR_LINKS};
+use patience::{MAX_WAIT, Patience};
+
+pub(super) use local_links::{LocalLinks, RegisteredLink};
+
+/// How many calls may wait for the next round. Further ones wait for a place in the queue.
+const QUEUED_CALLS: usize = 4096;
+
+/// The next round starts when the previous one has ended, or after this time. So a busy node has few
+/// large rounds, and a distant node does not make a call wait for two round trips.
+const OVERLAP_AFTER: Duration = Duration::from_millis(5);
+
+/// A request without a response counts as lost after this time, and is sent again.
+const RESEND_AFTER: Duration = Duration::from_secs(2);
+
+/// The wait for a response has this many steps. If this node is not scheduled for a while, only one
+/// step passes, so its own pause does not count as the other node's silence.
+const WAIT_STEPS: u32 = 10;
+
+static WARNINGS: WarningLimit = WarningLimit::new();
+
+/// The barrier for the calls of one node. That node need not have a gateway itself.
+pub(crate) struct Barrier {
+    cluster: Arc<Cluster>,
+    calls: mpsc::Sender<oneshot::Sender<u64>>,
+}
+
+impl Barrier {
+    pub(crate) fn start(cluster: &Arc<Cluster>) -> Self {
+        let (calls, waiting) = mpsc::channel(QUEUED_CALLS);
+        let rounds = Arc::new(Rounds { cluster: cluster.clone(), nodes: Mutex::default() });
+        cluster.spawn(rounds.run(waiting));
+        Self { cluster: cluster.clone(), calls }
+    }
+
+    /// Resolves when the joins and leaves that have reached any node are committed. Returns a log
+    /// index that includes them, which this node may not have applied yet.
+    pub(crate) async fn wait(&self) -> u64 {
+        let raft = self.cluster.raft();
+        // Without a lease, changes must fail and direct emits must continue, both without a delay.
+        if !raft.read_state(State::has_workers) || raft.proposals().is_fenced() {
+            return 0;
+        }
+        let (call, index) = oneshot::channel();
+        // Both steps fail only if the node stops.
+        let _ = self.calls.send(call).await;
+        index.await.unwrap_or(0)
+    }
+
+    /// For a call that does not go through the log, and so depends on this node's own state.
+    pub(crate) async fn wait_until_applied(&self, namespace: &Namespace, index: u64) {
+        self.cluster.wait_until_delivered(namespace, index, MAX_WAIT).await;
+    }
+}
+
+struct Rounds {
+    cluster: Arc<Cluster>,
+    nodes: Mutex<BTreeMap<NodeId, Patience>>,
+}
+
+impl Rounds {
+    async fn run(self: Arc<Self>, mut waiting: mpsc::Receiver<oneshot::Sender<u64>>) {
+        while let Some(first) = waiting.recv().await {
+            yield_to_ready().await;
+            let others = std::iter::from_fn(|| waiting.try_recv().ok());
+            let calls = [first].into_iter().chain(others).take(QUEUED_CALLS).collect();
+            let mut round = self.clone().run_round(calls).boxed();
+            if timeout(OVERLAP_AFTER, &mut round).await.is_err() {
+                self.cluster.spawn(round);
+            }
+        }
+    }
+
+    async fn run_round(self: Arc<Self>, calls: Vec<oneshot::Sender<u64>>) {
+        let nodes = self.cluster.raft().read_state(State::nodes_with_workers);
+        self.nodes.locked().retain(|node, _| nodes.contains(node));
+        let first = self.wait_for_all(&nodes).await;
+        // A worker may have left one node after the other node had responded.
+        let second = self.wait_for_all(&first.moved_to).await;
+        for call in calls {
+            // The caller may have closed its connection.
+            let _ = call.send(first.index.max(second.index));
+        }
+    }
+
+    async fn wait_for_all(self: &Arc<Self>, nodes: &[NodeId]) -> Passed {
+        let mut all = Passed::default();
+        let requests: Vec<_> = nodes.iter().map(|node| self.wait_for(*node)).collect();
+        for passed in join_all(requests).await {
+            let Some(Passed { index, moved_to }) = passed else { continue };
+            all.index = all.index.max(index);
+            all.moved_to.extend(moved_to);
+        }
+        all.moved_to.sort_unstable();
+        all.moved_to.dedup();
+        all
+    }
+
+    /// Returns `None` if the round must go on without this node.
+    async fn wait_for(self: &Arc<Self>, node: NodeId) -> Option<Passed> {
+        let patience = self.nodes.locked().entry(node).or_default().limit()?;
+        let deadline = Instant::now() + MAX_WAIT;
+        let mut request = self.clone().ask(node, None).boxed();
+        let mut steps_left = WAIT_STEPS;
+        while steps_left > 0 && Instant::now() < deadline {
+            match timeout(patience / WAIT_STEPS, &mut request).await {
+                Ok(progress) => match progress? {
+                    Progress::Passed(passed) => return Some(passed),
+                    Progress::Waiting(number) => {
+                        request = self.clone().ask(node, Some(number)).boxed();
+                        steps_left = WAIT_STEPS;
+                    }
+                },
+                Err(_elapsed) => steps_left -= 1,
+            }
+        }
+        self.skip(node, request);
+        None
+    }
+
+    /// Starts a barrier at the node, or asks for the progress of the one with this number. Returns
+    /// `None` if the node is unreachable, or is of a release without barriers.
+    async fn ask(self: Arc<Self>, node: NodeId, number: Option<u64>) -> Option<Progress> {
+        loop {
+            let sent = Instant::now();
+            match self.cluster.call(&WAIT_FOR_LINKS, node, &number, RESEND_AFTER).await {
+                Ok(progress) => {
+                    let now = Instant::now();
+                    self.nodes.locked().entry(node).or_default().note_response(now - sent, now);
+                    return Some(progress);
+                }
+                Err(_) if sent.elapsed() >= RESEND_AFTER => {}
+                Err(_) => return None,
+            }
+        }
+    }
+
+    /// Leaves the node out of later rounds until it has passed the barrier of `request`.
+    fn skip(self: &Arc<Self>, node: NodeId, mut request: BoxFuture<'static, Option<Progress>>) {
+        if !self.nodes.locked().entry(node).or_default().begin_skipping() {
+            return;
+        }
+        if WARNINGS.admit(&node.to_string()) {
+            warn!(
+                peer = node,
+                "a node is slow to confirm the joins of its workers, so calls of the HTTP API stop \
+                 waiting for it until it responds"
+            );
+        }
+        let rounds = self.clone();
+        self.cluster.spawn(async move {
+            while let Some(Progress::Waiting(number)) = request.await {
+                request = rounds.clone().ask(node, Some(number)).boxed();
+            }
+            rounds.nodes.locked().entry(node).or_default().end_skipping();
+        });
+    }
+}
