@@ -40,7 +40,7 @@
 //! | calls that outlive their link | | `calls/session.rs` |
 //! | a takeover with the placement `single` | | `listing/`, and `../single/` |
 //! | a worker of another program | | `listing/`, and `state/programs.rs` |
-//! | calls and acks without a quorum | | `cores/outage.rs`, `cores/waiting_calls.rs` |
+//! | calls and acks without a quorum | | `cores/outage.rs`, `cores/waiting_calls.rs`, and `../gaps.rs` |
 //! | the copy of `socket.data` that outlives a node | | `calls/data_with_rooms.rs` |
 //! | why an event was dropped | `dropped_events.rs` | |
 //!
@@ -54,6 +54,7 @@ mod agent;
 mod barrier;
 mod config;
 mod fast_map;
+mod gaps;
 mod placement;
 #[cfg(feature = "planted-bugs")]
 mod planted;

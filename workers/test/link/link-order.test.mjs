@@ -267,6 +267,30 @@ describe("a living worker", { concurrency: 2 }, () => {
     assert.deepEqual(worker.frames.filter(restores), []);
   });
 
+  test("makes all clients reconnect if its immediate effects are lost with its node while the quorum is lost", async (t) => {
+    const cluster = await startCluster(t, 4, { "cluster.lease": "4s", "raft.propose_timeout": "2s" });
+    const [node, second, third, edge] = cluster.nodes;
+    const worker = await countedWorker(t, cluster, node);
+    await untilWorkers(cluster.nodes, 1);
+    const client = await connect(t, edge.url);
+    const { values } = collectValues(client);
+    for (const other of [second, third]) await pause(other.child);
+    await worker.take("fenced");
+    worker.send(emit("lost"));
+    await worker.take("warning");
+
+    // This ack follows the checkpoint on the channel to the client's node.
+    const answer = client.emitWithAck("ping");
+    const [, number, , , ack] = await worker.take("event");
+    worker.send(["ack", number, [], 0, ack]);
+    await within("the ack", answer);
+    node.child.kill("SIGKILL");
+    for (const other of [second, third]) other.child.kill("SIGCONT");
+    await until("the warning", () => edge.output.includes("calls were lost while they waited for the quorum"));
+    await until("the disconnect", () => !client.connected);
+    assert.deepEqual(values, []);
+  });
+
   test("loses no emit of a timer at a broken link and a stall, in both languages and with both handovers", async (t) => {
     const settings = { "cluster.lease": "4s" };
     const cluster = await startCluster(t, 1, settings);

@@ -448,6 +448,8 @@ impl WorkerAgent {
                     link.pending.park_ack(&mut link.waiting, socket, ack);
                 }
                 link.waiting.finish_message(link.outgoing.handled());
+                self.channels.add_checkpoint(link);
+                self.channels.flush_replies(link);
             }
             (false, true) => {
                 link.pending.unpark();

@@ -84,6 +84,7 @@ impl WorkerAgent {
     /// Sends the replies of the frames that were carried out.
     pub(super) fn flush_message(&mut self) {
         let Self { link, channels, incoming, .. } = self;
+        channels.add_checkpoint(link);
         channels.flush_replies(link);
         if link.park_calls() && incoming.frames.is_empty() {
             link.waiting.finish_message(link.outgoing.handled());
@@ -100,7 +101,11 @@ impl WorkerAgent {
     fn run_call(&mut self, frame: WorkerFrame) {
         let is_removal = frame.command.as_ref().is_some_and(WorkerCommand::is_removal);
         let (number, bytes) = (frame.call, frame.bytes());
+        let last_action = self.link.pending.order.last_with(Mark::Action);
         let admission = self.run_frame(frame);
+        if number == 0 && self.link.pending.order.last_with(Mark::Action) != last_action {
+            self.link.pending.order.mark(Mark::Unnumbered);
+        }
         let is_refused = matches!(admission, Some(Err(ErrorKind::Draining | ErrorKind::QueueFull)));
         if is_refused && (is_removal || number != 0 || self.link.queue().is_fenced()) {
             self.link.end = Some(StreamEnd::CallRefused);

@@ -14,7 +14,7 @@ use crate::adapter::EmitFlags;
 use crate::protocol::socketio::{Elements, ParserLimits, Payload, to_well_formed};
 use crate::server::ConnectError;
 use crate::server::room_names::{name_for_worker, to_join, to_select};
-use crate::state::{Program, SessionEdit, SessionFilter, SocketId, TextPatch};
+use crate::state::{CallerLink, Program, SessionEdit, SessionFilter, SocketId, TextPatch};
 
 /// A flag of `emit`: only the sockets of this worker get the packet.
 const OWN_SOCKETS: u64 = 4;
@@ -246,6 +246,8 @@ pub(crate) enum AgentCommand {
     Displaced,
     /// The `done` frames that follow are ahead of changes that wait for the quorum.
     Uncommitted,
+    /// The id of a checkpoint that the agent has queued for this link: see `gateway/gaps.rs`.
+    Checkpoint(u64, CallerLink),
     /// The worker of the agent with this id has not crashed.
     Survived(u64),
     /// In place of a `data`. `base` is the CRC-32 of the socket's previous `data`.
@@ -539,6 +541,10 @@ impl CommandParser<'_> {
             "broken" => WorkerCommand::OfAgent(AgentCommand::Broken),
             "displaced" => WorkerCommand::OfAgent(AgentCommand::Displaced),
             "uncommitted" => WorkerCommand::OfAgent(AgentCommand::Uncommitted),
+            "checkpoint" => WorkerCommand::OfAgent(AgentCommand::Checkpoint(
+                self.number()?,
+                CallerLink { process: self.number()?, number: self.number()? },
+            )),
             "survived" => WorkerCommand::OfAgent(AgentCommand::Survived(self.number()?)),
             kind => return self.with_target(kind),
         })

@@ -7,6 +7,7 @@ use tracing::warn;
 
 use super::WorkerId;
 use crate::adapter::EarlyRooms;
+use crate::gateway::gaps::Checkpoint;
 #[cfg(feature = "planted-bugs")]
 use crate::gateway::planted::GatewayBug;
 use crate::gateway::protocol::{
@@ -18,7 +19,7 @@ use crate::gateway::{FastMap, Gateway};
 use crate::protocol::engineio::ServerCause;
 use crate::protocol::socketio::Payload;
 use crate::raft::{OutOfService, Receipt};
-use crate::state::{Incarnation, NodeId};
+use crate::state::{Incarnation, NodeId, Owner};
 use crate::util::fairness::yield_to_ready;
 use crate::util::lock::Lock as _;
 use crate::util::ticks::every;
@@ -121,6 +122,12 @@ impl Gateway {
                     }
                     WorkerCommand::OfAgent(AgentCommand::State { arrival, part, is_last }) => {
                         has_ended |= !self.add_state(arrival, &part, is_last);
+                    }
+                    WorkerCommand::OfAgent(AgentCommand::Checkpoint(id, link)) => {
+                        let incarnation = worker.liveness.incarnation();
+                        let owner = Owner { node: channel.node, incarnation };
+                        let cluster = self.io.cluster();
+                        cluster.spawn(Checkpoint { id, owner, link }.watch(cluster.clone()));
                     }
                     other => self.route(|router, facts| router.handle_command(id, other, facts)),
                 }

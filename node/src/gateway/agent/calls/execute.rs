@@ -19,6 +19,7 @@ use crate::gateway::agent::cores::volatile_order::VolatileOrder;
 use crate::gateway::agent::link::Link;
 use crate::gateway::agent::routers::channels::Channels;
 use crate::gateway::agent::warnings::{Refused, code};
+use crate::gateway::gaps::gap_changes;
 use crate::gateway::protocol::{
     Selection, SocketAction, SocketNumber, WorkerCommand, WorkerFrame, name_for_worker,
 };
@@ -26,9 +27,7 @@ use crate::gateway::room_limits::{exceeded_limit, log_disconnect};
 use crate::metrics::DROPS_VOLATILE;
 use crate::raft::Persistence;
 use crate::server::{Agreed, ErrorKind, IntoRooms as _, without_duplicates};
-use crate::state::{
-    CallKey, Change, GUESTS_PREFIX, ReconnectMode, RoomAction, SessionFilter, SocketId, Target,
-};
+use crate::state::{CallKey, GUESTS_PREFIX, RoomAction, SessionFilter, SocketId, Target};
 
 /// The time between two warnings about the type of a session filter.
 const HINT_INTERVAL: Duration = Duration::from_secs(60);
@@ -250,14 +249,11 @@ impl Execution<'_> {
             worker = link.hello.name,
             "a worker has dropped calls, so all clients must reconnect"
         );
-        let mut namespaces: Vec<_> = link.cluster.view().namespaces().cloned().collect();
+        let mut changes = gap_changes(&link.cluster);
         let mut admission = None;
-        while let Some(namespace) = namespaces.pop().filter(|_| !matches!(admission, Some(Err(_))))
-        {
-            let (target, mode) = (Target::default().into(), ReconnectMode::NewSocket);
+        while let Some(change) = changes.pop().filter(|_| !matches!(admission, Some(Err(_)))) {
             // The call counts as applied only with its last change.
-            let call = if namespaces.is_empty() { self.persistence.call } else { 0 };
-            let change = Change::ReconnectMatching { namespace, target, mode };
+            let call = if changes.is_empty() { self.persistence.call } else { 0 };
             let receipt = link.cluster.raft().proposals().persist(change, link.as_call(call));
             admission = receipt.admission();
             self.channels.track_action(link, receipt.into(), PendingStep::Action, None);

@@ -25,6 +25,8 @@ pub(crate) enum Mark {
     RoomChange,
     ServerEvent,
     Barrier,
+    /// An action without a sequence number, which the worker does not resend.
+    Unnumbered,
     /// A step that no direct emit may overtake.
     BeforeDirect,
 }
