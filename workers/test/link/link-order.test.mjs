@@ -267,6 +267,23 @@ describe("a living worker", { concurrency: 2 }, () => {
     assert.deepEqual(worker.frames.filter(restores), []);
   });
 
+  test("acknowledges an event of its own node while a numbered done for another node is uncommitted", async (t) => {
+    const cluster = await startCluster(t, 3, LONG_LEASE);
+    const [node, ...others] = cluster.nodes;
+    const worker = await countedWorker(t, cluster, node);
+    await untilWorkers(cluster.nodes, 1);
+    const [local, remote] = [await connect(t, node.url), await connect(t, others[0].url)];
+    worker.stallsAt = ([kind]) => kind === "event";
+    remote.emit("slow");
+    await worker.take("event");
+    for (const other of others) await pause(other.child);
+    worker.send(1, ["done", 1]);
+    const answer = local.emitWithAck("ping");
+    const [, number, , , ack] = await worker.take("event");
+    worker.send(["ack", number, ["pong"], 0, ack]);
+    assert.equal(await within("the ack", answer), "pong");
+  });
+
   test("makes all clients reconnect if its immediate effects are lost with its node while the quorum is lost", async (t) => {
     const cluster = await startCluster(t, 4, { "cluster.lease": "4s", "raft.propose_timeout": "2s" });
     const [node, second, third, edge] = cluster.nodes;

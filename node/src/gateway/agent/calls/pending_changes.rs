@@ -183,12 +183,6 @@ impl PendingChanges {
         }
     }
 
-    /// Makes all later replies wait for the steps so far.
-    pub(crate) fn hold_replies(&mut self) {
-        self.order.mark(Mark::Action);
-        self.last_packet = None;
-    }
-
     /// Notes an action that later changes could overtake, because it has slices.
     pub(crate) fn begin_sliced_call(&mut self, action: Agreed) -> Agreed {
         let running = Arc::default();

@@ -22,6 +22,8 @@ pub(crate) enum Mark {
     Action,
     /// A reply for the router of this node.
     OwnReply,
+    /// The sequence number of a `done` for another node. Only replies for other nodes follow it.
+    RemoteDone,
     RoomChange,
     ServerEvent,
     Barrier,
@@ -84,6 +86,11 @@ impl ActionOrder {
 
     pub(crate) fn awaits(&self, mark: Mark) -> bool {
         self.has(self.last_with(mark))
+    }
+
+    /// Whether the replies for other nodes must follow a pending change.
+    pub(crate) fn holds_remote_replies(&self) -> bool {
+        self.awaits(Mark::Action) || self.awaits(Mark::RemoteDone)
     }
 
     /// Whether the step with this number is still pending.
@@ -162,7 +169,7 @@ impl ActionOrder {
         if !self.is_recording {
             return self.has(self.last);
         }
-        self.has(self.newest) || (!self.unsent_acks.is_empty() && self.awaits(Mark::Action))
+        self.has(self.newest) || (!self.unsent_acks.is_empty() && self.holds_remote_replies())
     }
 
     /// Whether a replicated emit of the worker waits for its commit.
@@ -177,7 +184,7 @@ impl ActionOrder {
         }
         self.has(self.to_all)
             || self.to_rooms.get(room).is_some_and(|step| self.has(*step))
-            || (self.unsent_acks.contains(room) && self.awaits(Mark::Action))
+            || (self.unsent_acks.contains(room) && self.holds_remote_replies())
     }
 }
 

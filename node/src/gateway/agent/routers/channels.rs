@@ -19,7 +19,7 @@ use crate::state::NodeId;
 
 /// Sends the replies, behind the pending changes.
 pub(crate) fn flush(channel: &mut RouterChannel, link: &mut Link) {
-    match channel.flush(link.pending.order.awaits(Mark::Action)) {
+    match channel.flush(link.pending.order.holds_remote_replies()) {
         Some(Route::Stream(number)) => send_now(channel, &link.cluster, number),
         Some(Route::StreamAfterChanges(number)) => {
             let slot = channel.id().slot;

@@ -187,7 +187,7 @@ impl Channels {
             } else if let Some(channel) = self.routers.get(slot) {
                 if is_numbered {
                     // The notice then shares the log entry of the number.
-                    link.pending.hold_replies();
+                    link.pending.order.mark(Mark::RemoteDone);
                 }
                 channel.replies().push("done", format_args!("{done}"));
             }
