@@ -6,7 +6,11 @@
 //! until its own position in the log.
 //!
 //! The packets that an early change affects are all those behind one log index. So a client that
-//! has received one packet of a room also receives the following ones.
+//! has received one packet of a room also receives the following ones, except those of an
+//! `exempt_sender`, which were proposed before the call. Recovery replays a room only from the commit
+//! of the join, so a socket whose connection is lost between such a packet and that commit ends.
+//!
+//! Emits of other workers rely on this. Calls of the HTTP API wait for the commit (`gateway/barrier/`).
 //!
 //! A change also stops counting when its worker has a new link. The worker resends the call there,
 //! and its later calls must not see the old link's copy, which a cut-off node can hold for seconds.
@@ -117,6 +121,10 @@ impl EarlyChanges {
             self.sockets.remove(&slot);
         }
         false
+    }
+
+    pub(super) fn has_socket(&self, slot: u32) -> bool {
+        self.sockets.contains_key(&slot)
     }
 
     pub(super) fn forget_socket(&mut self, slot: u32) {

@@ -227,6 +227,11 @@ impl Local {
                 shard.change(slot, room, |membership| membership.has_early_change = false);
             }
         }
+        if !shard.early.has_socket(slot)
+            && let Some(socket) = &mut shard.sockets[slot as usize]
+        {
+            socket.sent.has_early_packet = false;
+        }
     }
 
     /// Applies a join or leave from the log.

@@ -37,6 +37,9 @@ pub(in crate::adapter) struct SentPackets {
     /// Whether an uncommitted leave has kept a packet from the client since `last`. The window
     /// does not know that, and would replay the packet.
     has_skipped: bool,
+    /// Whether the client has got a packet because of a join that is still uncommitted. A recovery
+    /// would omit that room's packets up to the commit.
+    pub(in crate::adapter) has_early_packet: bool,
 }
 
 impl SentPackets {

@@ -280,6 +280,9 @@ impl Shard {
             for (slot, membership) in rooms.get(room).into_iter().flatten() {
                 let Some(socket) = &mut sockets[*slot as usize] else { continue };
                 if checks.is_member(*membership, *slot, room, early) {
+                    if !membership.replicated && checks.origin.is_some() {
+                        socket.sent.has_early_packet = true;
+                    }
                     visit_socket(socket, *slot);
                 } else if membership.replicated && checks.origin.is_some() {
                     socket.sent.note_skipped();
@@ -306,6 +309,8 @@ impl Shard {
                     && std::mem::replace(&mut socket.visited, *visit) != *visit
                     && checks.pass(socket, *slot, rooms, early)
                 {
+                    socket.sent.has_early_packet |=
+                        !membership.replicated && checks.origin.is_some();
                     visitor(socket);
                 }
             }

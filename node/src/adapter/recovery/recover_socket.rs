@@ -158,7 +158,9 @@ impl Adapter {
             || recipient.held_packets().is_some_and(|held| held.may_claim_again);
         // The client of a new socket learns its `pid` from the CONNECT.
         let lacks_pid = claim == NO_CLAIM && recipient.lacks_connect();
-        if self.recovery_of(recipient).is_none() || !may_return || lacks_pid {
+        let would_have_gap =
+            || self.local.with_sent(recipient, |sent, _| sent.has_early_packet) == Some(true);
+        if self.recovery_of(recipient).is_none() || !may_return || lacks_pid || would_have_gap() {
             return self.leave_namespace(recipient);
         }
         if recipient.phase() == Phase::Connecting {

@@ -1,12 +1,15 @@
 //! Tests of a client that loses its connection in the middle of a recovery or of a packet.
 
+use std::sync::atomic::Ordering;
+
 use bytestring::ByteString;
 use serde_json::json;
 
 use super::reclaim::connect;
 use super::*;
 use crate::adapter::socket_end::SocketEnd;
-use crate::adapter::{Claim, Part, Projector, SocketHandler};
+use crate::adapter::{Claim, EarlyChange, Part, Projector, SocketHandler};
+use crate::state::{CallerLink, RoomAction};
 
 /// A new connection of the client that has `pid`.
 fn reconnect(adapter: &Adapter, pid: &str, offset: Option<&str>) -> (Arc<Recipient>, Claim) {
@@ -55,6 +58,31 @@ async fn data_survives_a_connection_that_is_lost_before_its_claim_is_delivered()
     let handler = add_handler(&third);
     adapter.claim(third, &claim).await.unwrap();
     assert_eq!(handler.data().as_deref(), Some(DATA));
+}
+
+#[tokio::test]
+async fn socket_starts_over_only_if_it_is_lost_between_an_early_packet_and_the_commit_of_its_join()
+{
+    let node = Node::start(1).await;
+    let adapter = node.recoverable();
+    let (rooms, link) = (["early".into()], CallerLink { process: 1, number: 1 });
+    let change =
+        EarlyChange { action: RoomAction::Join, after_index: 0, exempt_sender: None, link };
+    for (gets_packet, is_committed, recovers) in
+        [(false, false, true), (true, false, false), (true, true, true)]
+    {
+        let (socket, _) = connect(&adapter).await;
+        let id = adapter.local.begin_early_change(&socket.id, &rooms, change).unwrap();
+        if gets_packet {
+            adapter.emit(room("early"), event("news"), EmitFlags::default()).await.unwrap();
+        }
+        if is_committed {
+            adapter.local.commit_rooms(&socket.id, &rooms, RoomAction::Join);
+            adapter.local.end_early_change(&socket.id, &rooms, id);
+        }
+        adapter.lose_connection(&socket);
+        assert_eq!(socket.is_detached.load(Ordering::SeqCst), recovers);
+    }
 }
 
 struct OnePart;
