@@ -64,7 +64,7 @@ async function answers(server, script, headers) {
   return client.frames.slice(1);
 }
 
-/** Removes the one intended difference (docs/rust/dialects/api.md): errors of Flotilla carry no stack. */
+/** Removes the one intended difference (docs/rust/dialects/api-io.md): errors of Flotilla carry no stack. */
 function comparable(frame) {
   const [, head, json] = frame.match(/^(\d+(?:-\d*)?)(\[.*)?$/s) ?? [];
   if (json === undefined) return frame;

@@ -1,4 +1,4 @@
-//! Tests the routes dialect with sockets, as `docs/rust/dialects/routes.md` describes it.
+//! Tests the routes dialect with sockets, as `docs/rust/dialects/express-io.md` describes it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

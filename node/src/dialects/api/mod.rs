@@ -2,7 +2,7 @@
 //! Clients call the functions and subscribe to events. A subscription can have a query, which
 //! selects events by their data.
 //!
-//! `docs/rust/dialects/api.md` describes this dialect.
+//! `docs/rust/dialects/api-io.md` describes this dialect.
 //!
 //! # From api.io
 //!
@@ -56,7 +56,7 @@ pub use query::{Query, QueryError, QueryLimits, Work};
 pub use subscriptions::{SubscriptionError, SubscriptionLimits};
 
 #[cfg(doctest)]
-#[doc = include_str!("../../../../docs/rust/dialects/api.md")]
+#[doc = include_str!("../../../../docs/rust/dialects/api-io.md")]
 mod tutorial {}
 
 /// Exports functions and constants of an `impl` block. The type can then be converted to

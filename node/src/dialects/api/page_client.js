@@ -1,5 +1,5 @@
 // Client of the API dialect for web pages. It is used like the client library of api.io 1.0.3, and
-// speaks the same protocol (docs/rust/dialects/api.md). The page loads the client of Socket.IO first:
+// speaks the same protocol (docs/rust/dialects/api-io.md). The page loads the client of Socket.IO first:
 //
 //   <script src="/socket.io/socket.io.js"></script>
 //   <script src="/socket.io/api.io.js"></script>

@@ -4,7 +4,7 @@
 //! The attribute [`controller`] makes a type a [`Controller`]. A [`SocketServer`] binds
 //! controllers to the namespaces of a node.
 //! [`ControllerApplication`](crate::application::ControllerApplication) is a node with such a
-//! server. `docs/rust/dialects/controllers.md` describes this dialect.
+//! server. `docs/rust/dialects/loopback.md` describes this dialect.
 //!
 //! # From LoopBack
 //!
@@ -35,7 +35,7 @@
 //! | `SocketIoBindings.INVOKE_METHOD`, `SEND_METHOD`, `REJECT_METHOD`, `SEQUENCE` | `Sequence`: `invoke`, `send`, `reject`, `handle` |
 
 #[cfg(doctest)]
-#[doc = include_str!("../../../../docs/rust/dialects/controllers.md")]
+#[doc = include_str!("../../../../docs/rust/dialects/loopback.md")]
 mod tour {}
 
 mod call;

@@ -8,7 +8,7 @@
 //! - The HTTP application that embeds the node calls [`Routes::forward`].
 //! - Another route calls [`RequestIo::route`].
 //!
-//! `docs/rust/dialects/routes.md` describes this dialect and its differences from express.io 1.1.13.
+//! `docs/rust/dialects/express-io.md` describes this dialect and its differences from express.io 1.1.13.
 //!
 //! # From express.io
 //!
@@ -30,7 +30,7 @@
 //! `req.session_id()?`. `req.io` is [`Request::io`].
 
 #[cfg(doctest)]
-#[doc = include_str!("../../../../docs/rust/dialects/routes.md")]
+#[doc = include_str!("../../../../docs/rust/dialects/express-io.md")]
 mod tour {}
 
 mod forwarding;
