@@ -9,425 +9,508 @@ use super::values::SettingValue;
 use super::{App, Config, FullConfig};
 
 settings! {
-    /// [Built-in applications](#built-in-applications) to run
+    /// The [built-in applications](#built-in-applications) that the node runs
     "apps" => base.apps, listed = list_apps;
-    /// Directory for the log, the snapshots and `addresses.json`. Each node needs its own
+    /// The directory for the Raft log, the snapshots and `addresses.json`. Each node needs its own
+    /// directory
     "data_dir" => base.data_dir;
-    /// Time for load balancers to notice that [the node stops](../operations/cluster-management.md#stopping-a-node)
+    /// How long a node keeps its clients after a
+    /// [shutdown](../operations/cluster-management.md#stopping-a-node) begins, so that load
+    /// balancers can notice that it is no longer ready
     "drain_delay" => base.drain_delay, bounds = "up to 1 day";
-    /// Time limit for a graceful shutdown, counted from the end of `drain_delay`
+    /// The time limit for a graceful shutdown, counted from the end of `drain_delay`
     "drain_timeout" => base.drain_timeout, bounds = "up to 1 day";
-    /// Connections that a shutdown closes in a second. By default, they close evenly over half of
-    /// `drain_timeout`
+    /// How many connections the node closes per second during a shutdown. By default, it spreads
+    /// them evenly over half of `drain_timeout`
     "drain_rate" => base.drain_rate, bounds = "1 to 1000000";
-    /// A shutdown waits for [Rust handlers and your HTTP server](../rust/axum.md#shutdown)
+    /// Whether a shutdown waits for [running Rust handlers and your own HTTP
+    /// server](../rust/axum.md#shutdown) to finish
     "drain_handlers" => drain_handlers;
 
-    /// Name of the node in logs. Give each node another name
+    /// The name of the node, as shown in logs. Give each node a different name
     "node.name" => base.node.name, bounds = "1 to 64 printable ASCII characters, no spaces";
-    /// Threads that serve clients. The threads of `raft.threads` are extra
+    /// The number of threads that serve clients, not counting `raft.threads`
     "node.threads" => base.node.threads,
         bounds = "1 to 1024",
         default = "cores − 1",
         listed = |config| config.base.node.threads().into();
-    /// [Scheduling policy](#scheduling) of the threads: `inherit` or `batch`
+    /// The Linux [scheduling policy](#scheduling) for the node's threads: `inherit` or `batch`
     "node.scheduling" => base.node.scheduling;
 
-    /// Address for clients
+    /// The address on which the node accepts clients
     "listen.address" => base.listen.address, port = Some(3001);
-    /// How long an HTTP connection may be idle. [Longer than at the load
-    /// balancer](../operations/load-balancing.md#idle-connections)
+    /// How long the node keeps an idle HTTP connection open. Set it higher than the [load
+    /// balancer's idle timeout](../operations/load-balancing.md#idle-connections)
     "listen.keep_alive" => base.listen.keep_alive,
         bounds = "up to 1 day";
-    /// Addresses or networks of proxies that must send the [PROXY protocol](#proxy-protocol), or
-    /// `true` for everybody
+    /// The addresses or networks of the proxies that must send a [PROXY protocol](#proxy-protocol)
+    /// header. `true` requires the header on every connection
     "listen.proxy_protocol" => base.listen.proxy_protocol;
-    /// Files in PEM for [TLS with clients](../operations/security-and-tls.md#tls-for-clients). Without them, clients
-    /// use `http` and `ws`
+    /// The PEM files for [TLS on the client
+    /// port](../operations/security-and-tls.md#tls-for-clients). Without these files, clients
+    /// connect with `http` and `ws`
     "listen.tls" => base.listen.tls,
-        bounds = "both or none";
+        bounds = "set both or neither";
 
-    /// Address for metrics and probes. Keep it private
-    "admin.address" => base.admin.address, bounds = "not `listen.address`", port = Some(4001);
-    /// Needed for requests that [change something](../operations/security-and-tls.md#who-may-use-the-admin-port) at the
-    /// admin port
+    /// The address of the admin port, which serves metrics and health checks. Do not expose it to
+    /// the internet
+    "admin.address" => base.admin.address, bounds = "must differ from `listen.address`", port = Some(4001);
+    /// The token that the [admin
+    /// port](../operations/security-and-tls.md#who-may-use-the-admin-port) requires for requests
+    /// that change something
     "admin.token" => base.admin.token,
         bounds = "16 to 256 printable ASCII characters, no spaces";
 
-    /// New connections that the node accepts in a second: [rates](#rate-limiting)
+    /// The maximum number of new connections that the node accepts per second. See [Rate
+    /// limiting](#rate-limiting)
     "limits.connection_rate" => base.limits.connection_rate, bounds = "1 to 1000000";
-    /// New connections that the node accepts from one address in a second
+    /// The maximum number of new connections that the node accepts per second from one IP address
     "limits.address_rate" => base.limits.address_rate, bounds = "1 to 1000000";
-    /// Events that the node handles from one socket in a second
+    /// The maximum number of events that the node handles per second from one socket
     "limits.event_rate" => base.limits.event_rate, bounds = "1 to 1000000";
 
-    /// Address for other nodes. Keep it private
+    /// The address on which the node accepts connections from other nodes. Do not expose it to the
+    /// internet
     "cluster.address" => base.cluster.address,
-        bounds = "loopback, unless `cluster.secret`, `cluster.tls` or `cluster.allow_plain` is set",
+        bounds = "a loopback address, unless `cluster.secret`, `cluster.tls` or `cluster.allow_plain` is set",
         port = Some(5001),
-        default = "free port of `127.0.0.1`";
-    /// Address that other nodes connect to. Necessary if `cluster.address` is `0.0.0.0` or `[::]`
+        default = "a free port on `127.0.0.1`";
+    /// The address that other nodes use to reach this node. Required if `cluster.address` is
+    /// `0.0.0.0` or `[::]`
     "cluster.advertise" => base.cluster.advertise, default = "`cluster.address`";
-    /// [Addresses](#addresses) of nodes to ask for the cluster. The same list on every node; it may
-    /// include the node itself
+    /// The [addresses](#addresses) of the nodes that this node contacts to find the cluster. Use
+    /// the same list on every node. The list may include the node itself
     "cluster.seeds" => base.cluster.seeds,
         bounds = "at least one if `cluster.bootstrap_expect` is more than 1";
-    /// Number of nodes that [form a new cluster](../operations/cluster-management.md#form-a-cluster). The same on every node
+    /// The number of nodes that are needed to [form a new
+    /// cluster](../operations/cluster-management.md#form-a-cluster). Use the same value on every
+    /// node
     "cluster.bootstrap_expect" => base.cluster.bootstrap_expect,
         bounds = "1 to 64",
-        default = "1; none if a seed is a DNS name",
+        default = "1, or unset if a seed is a DNS name",
         listed = |config| Some(config.base.cluster.bootstrap_expect).filter(|it| *it > 0).into();
-    /// A node that is silent for this long, plus `cluster.stall_grace`, is declared dead
+    /// How long a node's lease lasts unless the node renews it with the leader. The cluster
+    /// declares a silent node dead after this time plus `cluster.stall_grace`
     "cluster.lease" => base.cluster.lease,
         bounds = "`1s` to `1h`; at least twice `raft.election_timeout_max`";
-    /// A silent node is declared dead this much later, so that a short stall costs no client. Relays
-    /// last as long. The same on every node
+    /// How long the cluster waits after a node's lease has expired before it declares the node
+    /// dead. The delay keeps clients connected during a short stall. Use the same value on every
+    /// node
     "cluster.stall_grace" => base.cluster.stall_grace,
         bounds = "`1ms` to `1h`",
         is_valid = |config| (Duration::from_millis(1)..=Duration::from_hours(1)).contains(&config.base.cluster.stall_grace);
-    /// A node that [reaches no majority](../concepts/delivery-guarantees.md#a-node-is-unhealthy) of the voters for this long
-    /// closes its connections
+    /// A node closes its client connections if it [cannot reach a majority of the
+    /// voters](../concepts/delivery-guarantees.md#a-node-is-unhealthy) for this long
     "cluster.isolation_timeout" => base.cluster.isolation_timeout,
         bounds = "`1s` to 1 day, or `never`",
         is_valid = |config| config.base.cluster.isolation_timeout.is_none_or(|it| (1..=86_400).contains(&it.as_secs()));
-    /// The cluster [moves clients](../operations/cluster-management.md#rebalancing) when its nodes have had uneven numbers of
-    /// connections for this long. The same on every node
+    /// The cluster [rebalances its clients](../operations/cluster-management.md#rebalancing)
+    /// automatically when connections have been spread unevenly over the nodes for this long. Use
+    /// the same value on every node
     "cluster.rebalance_after" => base.cluster.rebalance_after,
         bounds = "`1s` to 1 day",
         default = "never",
         is_valid = |config| config.base.cluster.rebalance_after.is_none_or(|it| (1..=86_400).contains(&it.as_secs()));
-    /// Highest [feature level](../operations/upgrading.md#feature-levels) that the node agrees to
+    /// The highest [feature level](../operations/upgrading.md#feature-levels) that this node allows
+    /// the cluster to use
     "cluster.max_feature_level" => base.cluster.max_feature_level,
-        bounds = "from 11",
-        default = "newest";
-    /// Random secret for [encryption between nodes](../operations/security-and-tls.md#between-nodes), the same on every
-    /// node. Use `flotilla secret`: a passphrase can be guessed. A list of two while it is replaced
-    "cluster.secret" => base.cluster.secret, bounds = "from 32 characters";
-    /// Files in PEM for encryption between nodes, in place of `cluster.secret`
-    "cluster.tls" => base.cluster.tls, bounds = "all or none";
-    /// Allow links [without encryption](../operations/security-and-tls.md#without-encryption) beyond loopback. Everyone
-    /// who reaches `cluster.address` can then read and change all data
+        bounds = "at least 11",
+        default = "the newest level";
+    /// The shared secret that [encrypts the traffic between
+    /// nodes](../operations/security-and-tls.md#between-nodes). Generate it with `flotilla secret`,
+    /// because a passphrase can be guessed. Use the same secret on every node, and list two secrets
+    /// during a rotation
+    "cluster.secret" => base.cluster.secret, bounds = "at least 32 characters";
+    /// The PEM files for encrypting the traffic between nodes with certificates instead of
+    /// `cluster.secret`
+    "cluster.tls" => base.cluster.tls, bounds = "set all or none";
+    /// Allows [unencrypted connections between
+    /// nodes](../operations/security-and-tls.md#without-encryption) on addresses other than
+    /// loopback. Anyone who can reach `cluster.address` can then read and change all data
     "cluster.allow_plain" => base.cluster.allow_plain;
 
-    /// Bytes that may wait for one client: [outboxes](#slow-clients-and-backpressure)
+    /// The maximum size of one client's [outbox](#slow-clients-and-backpressure), which holds the
+    /// packets that are waiting to be sent to that client
     "outbox.max_bytes" => base.outbox.max_bytes,
         bounds = "at least `engine.max_payload_bytes`",
         default = "`64 MiB`, or `engine.max_payload_bytes` if that is larger";
-    /// Packets that may wait for one client
+    /// The maximum number of packets in one client's outbox
     "outbox.max_packets" => base.outbox.max_packets, bounds = "at least 16",
-        default = "65,536, and one for every 128 bytes of `outbox.max_bytes`: `589824`";
-    /// What happens at these limits: `disconnect` or `drop_volatile`
+        default = "65,536, plus one per 128 bytes of `outbox.max_bytes` (`589824` in total)";
+    /// What the node does when an outbox is full: `disconnect` or `drop_volatile`
     "outbox.policy" => base.outbox.policy;
-    /// Memory for the packets that wait for all clients together
+    /// The maximum memory for all outboxes on the node together
     "outbox.max_total_bytes" => base.outbox.max_total_bytes,
         bounds = "at least `outbox.max_bytes`",
         default = "16 × `outbox.max_bytes`",
         listed = |config| config.base.outbox.total_bytes().into();
 
-    /// When a log entry counts as stored: [`fsync`, `os` or `memory`](#durability)
+    /// The [durability level](#durability), which decides when a log entry counts as stored:
+    /// `fsync`, `os` or `memory`
     "raft.durability" => base.raft.durability;
-    /// [Threads for consensus](#threads-for-consensus)
+    /// The number of [threads reserved for Raft](#threads-for-consensus)
     "raft.threads" => base.raft.threads,
         bounds = "up to 1024",
-        default = "`0` or `1`",
+        default = "`0` on a standalone node, otherwise `1`",
         listed = list_raft_threads;
-    /// Time between two heartbeats of the leader
+    /// How often the leader sends heartbeats to the other nodes
     "raft.heartbeat_interval" => base.raft.heartbeat_interval,
-        bounds = "from `1ms`; at most half of `raft.election_timeout_min`";
-    /// A follower without heartbeats starts an election after a random time: at least this long
+        bounds = "at least `1ms`; at most half of `raft.election_timeout_min`";
+    /// The minimum election timeout. A follower that receives no heartbeats starts an election
+    /// after a random time between the minimum and the maximum
     "raft.election_timeout_min" => base.raft.election_timeout_min;
-    /// Upper end of that random time
+    /// The maximum election timeout
     "raft.election_timeout_max" => base.raft.election_timeout_max,
         bounds = "more than `raft.election_timeout_min`; at most half of `cluster.lease`";
-    /// Pause between two [replication rounds](#replication-rounds) under load
+    /// How long the leader pauses between two [replication rounds](#replication-rounds) under load
     "raft.gather_interval" => base.raft.gather_interval,
         bounds = "at most `raft.heartbeat_interval`";
-    /// From five nodes on, large batches of emits bypass the leader as
-    /// [parcels](../concepts/delivery-guarantees.md#parcels). A lower value makes more batches do so. `0`: never. `1`:
-    /// always
+    /// In a cluster of five or more nodes, batches of emits of about this size bypass the leader as
+    /// [parcels](../concepts/delivery-guarantees.md#parcels). A lower value sends more batches as
+    /// parcels. `0` disables parcels, and `1` uses them for batches of any size
     "raft.parcel_bytes" => base.raft.parcel_bytes;
-    /// A change that is not committed in this time fails: `NoQuorum` if it was never sent, else
-    /// `Timeout`. [Large packets](../concepts/delivery-guarantees.md#slow-links-and-large-packets) extend it
+    /// How long a change, such as an emit or a join, may take to be committed. After this time, it
+    /// fails with `NoQuorum` if it was never sent, and otherwise with `Timeout`. The timeout is
+    /// extended for [large
+    /// packets](../concepts/delivery-guarantees.md#slow-links-and-large-packets)
     "raft.propose_timeout" => base.raft.propose_timeout, bounds = "`100ms` to `1h`";
-    /// Changes that may wait to be proposed. Further ones fail with `Overloaded`
-    "raft.max_queued_changes" => base.raft.max_queued_changes, bounds = "from 1";
-    /// The same limit in bytes
-    "raft.max_queued_bytes" => base.raft.max_queued_bytes, bounds = "from 1048576";
-    /// Log entries between two [snapshots](#snapshots)
+    /// The maximum number of changes that can wait on this node to be added to the Raft log.
+    /// Additional changes fail with `Overloaded`
+    "raft.max_queued_changes" => base.raft.max_queued_changes, bounds = "at least 1";
+    /// The maximum total size of the changes that can wait on this node to be added to the Raft log
+    "raft.max_queued_bytes" => base.raft.max_queued_bytes, bounds = "at least 1048576";
+    /// The number of log entries between two [snapshots](#snapshots)
     "raft.snapshot_interval" => base.raft.snapshot_interval, bounds = "100 to 1000000000";
-    /// A voter that is silent for this long is [replaced](../operations/cluster-management.md#voters-and-learners), if a
-    /// learner is available
+    /// When a voter has been unreachable for this long, the cluster [replaces it with a
+    /// learner](../operations/cluster-management.md#voters-and-learners), if one is available
     "raft.replace_voter_after" => base.raft.replace_voter_after,
         bounds = "`cluster.lease` to 30 days";
 
-    /// Path of the protocol and of the client bundle, as it stands in a URL
-    "engine.path" => base.engine.path, bounds = "starts with a slash; not `/`";
-    /// Requests must have a slash after the path. Clients have an option with the same name
+    /// The URL path at which the node serves Socket.IO and the browser client. Write it exactly as
+    /// it appears in a URL
+    "engine.path" => base.engine.path, bounds = "starts with a slash, and is not just `/`";
+    /// Whether requests must have a slash after the path. The matching client option is
+    /// `addTrailingSlash`
     "engine.add_trailing_slash" => base.engine.add_trailing_slash;
-    /// Time between two pings
+    /// How often the node pings each client
     "engine.ping_interval" => base.engine.ping_interval, bounds = "up to 1 day";
-    /// Time for a client to respond to a ping, before the node closes the connection
+    /// How long the node waits for a client to answer a ping before it closes the connection
     "engine.ping_timeout" => base.engine.ping_timeout, bounds = "up to 1 day";
-    /// Time limit for an upgrade from polling to WebSocket
+    /// The time limit for an upgrade from polling to WebSocket
     "engine.upgrade_timeout" => base.engine.upgrade_timeout, bounds = "up to 1 day";
-    /// Longest WebSocket message or POST body of a client
+    /// The maximum size of a WebSocket message or a POST body that a client sends
     "engine.max_payload_bytes" => base.engine.max_payload_bytes, bounds = "1024 to 1073741824";
-    /// Transports that the node offers
+    /// The transports that clients can use
     "engine.transports" => base.engine.transports, bounds = "at least one";
-    /// The handshake offers polling clients the upgrade to WebSocket
+    /// Whether clients that connect with polling are offered an upgrade to WebSocket
     "engine.allow_upgrades" => base.engine.allow_upgrades;
-    /// Serve [clients of Socket.IO 2](../operations/cluster-management.md#clients-of-socketio-2) too
+    /// Whether the node also accepts [Socket.IO 2
+    /// clients](../operations/cluster-management.md#clients-of-socketio-2)
     "engine.allow_eio3" => base.engine.allow_eio3;
-    /// Origins of pages that may use polling, or `["*"]`: [CORS](#cors). Empty: no CORS headers
+    /// The origins that [CORS](#cors) allows for polling, or `["*"]` for all origins. If the list
+    /// is empty, this setting adds no CORS headers
     "engine.cors_origins" => base.engine.cors_origins;
-    /// All [CORS options](#cors). Overrides `engine.cors_origins`
+    /// The full set of [CORS options](#cors). Overrides `engine.cors_origins`
     "engine.cors" => base.engine.cors;
-    /// Refuse pages of [foreign origins](#origin-check) on every transport
+    /// Rejects browsers whose origin is not allowed, on every transport. See [Origin
+    /// check](#origin-check)
     "engine.check_origin" => base.engine.check_origin;
-    /// Set a [cookie](#cookie-of-the-connection) with the connection's id
+    /// Sets a [cookie that contains the connection id](#connection-cookie)
     "engine.cookie" => base.engine.cookie;
-    /// [Compress](#compression) polling responses
+    /// Enables [compression](#compression) for polling responses
     "engine.http_compression" => base.engine.http_compression;
-    /// [Compress](#compression) WebSocket messages
+    /// Enables [compression](#compression) for WebSocket messages
     "engine.websocket_compression" => base.engine.websocket_compression;
-    /// Proxies whose `X-Forwarded-…` headers the node trusts:
-    /// [operations/load-balancing.md](../operations/load-balancing.md#client-addresses)
+    /// The proxies whose `X-Forwarded-…` headers the node trusts to report the [client's
+    /// address](../operations/load-balancing.md#client-addresses)
     "engine.trust_proxy" => base.engine.trust_proxy;
 
-    /// A connection that joins no namespace in this time is closed
+    /// The node closes a connection that has not joined any namespace within this time
     "socketio.connect_timeout" => base.socketio.connect_timeout, bounds = "up to 1 day";
-    /// Remove a dynamic namespace from a node when its last socket there is gone
+    /// Whether a node removes a dynamic namespace when its last socket on that node disconnects
     "socketio.cleanup_empty_child_namespaces" => base.socketio.cleanup_empty_child_namespaces;
-    /// `default`, or `msgpack` for clients with `socket.io-msgpack-parser`. The same for all
-    /// clients and nodes
+    /// The packet format: `default`, or `msgpack` for clients that use `socket.io-msgpack-parser`.
+    /// All clients and nodes must use the same format
     "socketio.parser" => base.socketio.parser;
-    /// Binary values in [one packet](limits.md#packets). It has no effect with `msgpack`
+    /// The maximum number of binary values in a [packet](limits.md#packets). This setting has no
+    /// effect with `msgpack`
     "socketio.max_attachments" => base.socketio.max_attachments, bounds = "10 to 1000";
-    /// Elements of [one packet](limits.md#packets): its arguments, the name of the event, and the
-    /// offset of recovery
+    /// The maximum number of elements in a [packet](limits.md#packets). The event name, each
+    /// argument and the recovery offset count as one element each
     "socketio.max_elements" => base.socketio.max_elements, bounds = "100 to 4096";
-    /// Levels of nesting in [a packet](limits.md#packets) that has binary values
+    /// The maximum nesting depth of a [packet](limits.md#packets) that contains binary values
     "socketio.max_depth" => base.socketio.max_depth, bounds = "100 to 127";
-    /// Serve the browser client at `/socket.io/socket.io.js`
+    /// Whether the node serves the browser client at `/socket.io/socket.io.js`
     "socketio.serve_client" => base.socketio.serve_client;
-    /// Directory `dist` of the npm package `socket.io-client`. Needed if the program was built
-    /// without npm
-    "socketio.client_dir" => base.socketio.client_dir, default = "the client in the program";
+    /// The `dist` directory of the npm package `socket.io-client`. Required only if the binary was
+    /// built without npm
+    "socketio.client_dir" => base.socketio.client_dir, default = "the client embedded in the binary";
 
-    /// Where clients present their [session](../rust/sessions.md): `cookie`, `query`, `auth`.
-    /// The first match counts. Empty: one session for each connection
+    /// Where the node looks for a client's [session token](../rust/sessions.md): any of `cookie`,
+    /// `query` and `auth`. The first source that matches is used. If the list is empty, each
+    /// connection gets its own session
     "session.sources" => base.session.sources;
-    /// Keys for signatures. The first signs, all verify. The same on every node
+    /// The secrets for signing session ids. The first secret signs new ids, and all of them are
+    /// accepted for verification. Use the same list on every node
     "session.secrets" => base.session.secrets,
-        bounds = "at least one with `session.require_signed` and `session.sources`";
-    /// Refuse session ids without a signature. Clients of api.io need `false`
+        bounds = "at least one if `session.sources` is set and `session.require_signed` is `true`";
+    /// Whether the node rejects session ids that have no signature. Set it to `false` for api.io
+    /// clients
     "session.require_signed" => base.session.require_signed;
-    /// Refuse clients that present no session
+    /// Whether the node rejects clients that do not present a session
     "session.required" => base.session.required;
-    /// How long an unused session is kept. A change applies to new sessions
+    /// How long the cluster keeps an unused session. Changing this setting affects only new
+    /// sessions
     "session.max_age" => base.session.max_age, bounds = "`1s` to 1 year";
-    /// Largest size of a session as JSON. Larger writes fail. Applies without `session.sources` too
+    /// The maximum size of one session, as JSON. A write that would exceed this size fails. The
+    /// limit applies even if `session.sources` is empty
     "session.max_bytes" => base.session.max_bytes, bounds = "64 to 8388608";
-    /// [Memory for all sessions](#memory-for-sessions) of the cluster, on each node
+    /// The maximum [memory for sessions](#memory-for-sessions) on each node. Every node stores all
+    /// of the cluster's sessions
     "session.max_total_bytes" => base.session.max_total_bytes,
         bounds = "at least 1048576",
         is_valid = |config| config.base.session.max_total_bytes >= 1 << 20;
-    /// For the source `auth`: field of the client's `auth` option
+    /// The field in the client's `auth` option that contains the session token, if
+    /// `session.sources` includes `auth`
     "session.auth_field" => base.session.auth_field;
-    /// For the source `query`: parameter with the token, or with a whole cookie header
-    "session.query_parameter" => base.session.query_parameter, bounds = "no parameter of Engine.IO";
-    /// Session keys whose filters are fast in all calls, and help recovery. With the HTTP API, tokens or workers, `user` is
-    /// always indexed. May differ between nodes
+    /// The query parameter that contains the session token or a whole cookie header, if
+    /// `session.sources` includes `query`
+    "session.query_parameter" => base.session.query_parameter, bounds = "not a parameter that Engine.IO uses";
+    /// The session keys to [index](../guides/sessions.md#session-index). Filtering by an indexed
+    /// key is faster, and causes fewer failed recoveries. The key `user` is always indexed if you
+    /// use workers, tokens or the HTTP API. The list may differ between nodes
     "session.index" => base.session.index, bounds = "up to 64 keys";
-    /// For the source `cookie`: name of the cookie
+    /// The name of the session cookie, if `session.sources` includes `cookie`
     "session.cookie.name" => base.session.cookie.name;
-    /// Attribute `Path`. `""` omits it
+    /// The cookie's `Path` attribute. Set it to `""` to omit the attribute
     "session.cookie.path" => base.session.cookie.path;
-    /// Attribute `Domain`
+    /// The cookie's `Domain` attribute
     "session.cookie.domain" => base.session.cookie.domain;
-    /// Attribute `HttpOnly`
+    /// The cookie's `HttpOnly` attribute
     "session.cookie.http_only" => base.session.cookie.http_only;
-    /// Attribute `SameSite`: `lax`, `strict`, `none`, or `unset` to omit it
+    /// The cookie's `SameSite` attribute: `lax`, `strict` or `none`. Set it to `unset` to omit the
+    /// attribute
     "session.cookie.same_site" => base.session.cookie.same_site,
-        bounds = "`none` needs `session.cookie.secure`";
-    /// Attribute `Secure`
+        bounds = "`none` requires `session.cookie.secure`";
+    /// The cookie's `Secure` attribute
     "session.cookie.secure" => base.session.cookie.secure;
-    /// Attribute `Max-Age`. Without it the browser deletes the cookie when it closes
-    "session.cookie.max_age" => base.session.cookie.max_age, bounds = "from `1s`";
+    /// The cookie's `Max-Age` attribute. If this setting is unset, the cookie expires when the
+    /// browser closes
+    "session.cookie.max_age" => base.session.cookie.max_age, bounds = "at least `1s`";
 
-    /// [Connection state recovery](../guides/connection-state-recovery.md) for all namespaces with replicated delivery: a
-    /// table, or `true` for its defaults
+    /// Enables [connection state recovery](../guides/connection-state-recovery.md) for all
+    /// namespaces that use replicated delivery. Set it to `true` for the defaults, or to a table of
+    /// options
     "recovery" => recovery;
-    /// A table for each namespace, such as `[namespaces."/chat"]`. Its `delivery` is the [order of
-    /// delivery](../concepts/delivery-guarantees.md): `replicated` by default, or `direct`. Its `recovery` is for
-    /// [this namespace alone](../guides/connection-state-recovery.md#single-namespaces)
-    "namespaces" => base.namespaces, bounds = "`recovery` needs `replicated`";
+    /// Settings for individual namespaces, each in a table such as `[namespaces."/chat"]`. The key
+    /// `delivery` selects the [delivery mode](../concepts/delivery-guarantees.md): `replicated`
+    /// (the default) or `direct`. The key `recovery` configures [recovery for that namespace
+    /// only](../guides/connection-state-recovery.md#single-namespaces)
+    "namespaces" => base.namespaces, bounds = "`recovery` requires `replicated` delivery";
 
-    /// What to [log](../operations/runbook.md#logs), as a filter of the Rust crate `tracing`
+    /// Which messages the node [logs](../operations/runbook.md#logs), in the filter syntax of the
+    /// Rust crate `tracing`
     "log.filter" => base.log.filter;
-    /// `text`, or `json` with one object a line
+    /// The log format: `text`, or `json` for one JSON object per line
     "log.format" => base.log.format;
 
-    /// Event names that get [series of their own](metrics.md#events). All others share the label
-    /// `other`
+    /// The event names that get [their own time series](metrics.md#events). All other events are
+    /// counted under the label value `other`
     "metrics.events" => metrics.events,
         bounds = "up to 100 names of 1 to 99 bytes, and not `other`",
         is_valid = |config| config.metrics.events.len() <= 100
             && config.metrics.events.iter().all(|it| (1..100).contains(&it.len()) && it != "other");
 
-    /// For the application `admin`: name with which admins [log in](../operations/admin-ui.md)
+    /// The username for logging in to the [admin UI](../operations/admin-ui.md)
     "admin_ui.username" => base.admin_ui.username;
-    /// Password of the admins. The same on every node
+    /// The password for the admin UI. Use the same password on every node
     "admin_ui.password" => base.admin_ui.password, bounds = "at least 12 characters";
-    /// `development`: admins see sockets and events. `production`: only numbers
+    /// In `development` mode, the admin UI shows individual sockets and events. In `production`
+    /// mode, it shows only statistics
     "admin_ui.mode" => base.admin_ui.mode;
-    /// Admins can change nothing
+    /// Prevents users of the admin UI from changing anything
     "admin_ui.readonly" => base.admin_ui.readonly;
-    /// Directory of the page: `ui/dist` of the npm package `@socket.io/admin-ui`
-    "admin_ui.dir" => base.admin_ui.dir, default = "the page in the program";
-    /// `true` adds the application `admin` to `apps`, and keeps the others
+    /// The directory from which the admin UI is served: `ui/dist` in the npm package
+    /// `@socket.io/admin-ui`
+    "admin_ui.dir" => base.admin_ui.dir, default = "the files embedded in the binary";
+    /// Enables the admin UI by adding `admin` to the applications listed in `apps`
     "admin_ui.enabled" => base.admin_ui.enabled,
         listed = |config| config.base.apps.contains(&App::Admin).into();
 
-    /// For the application `gateway`: address for [workers](../concepts/workers.md#nodes-for-workers)
+    /// The address on which the node [accepts workers](../concepts/workers.md#nodes-for-workers),
+    /// if `apps` includes `gateway`
     "gateway.address" => base.gateway.address,
-        bounds = "loopback, unless `gateway.keys` is set",
+        bounds = "a loopback address, unless `gateway.keys` is set",
         port = Some(6001);
-    /// Keys with which workers authenticate, in plain text or as `sha256:<hex>`
-    "gateway.keys" => base.gateway.keys, bounds = "at least 16 characters of ASCII, no spaces";
-    /// Retry an event at the next worker if a failed worker has handled it but sent no ack
+    /// The keys that workers authenticate with, each in plain text or as `sha256:<hex>`
+    "gateway.keys" => base.gateway.keys, bounds = "at least 16 ASCII characters, no spaces";
+    /// Whether the node sends an event again to the next worker if the previous worker handled the
+    /// event but failed before it sent the ack
     "gateway.redeliver" => base.gateway.redeliver;
-    /// A worker that sends nothing for this long is lost. Raise it for handlers that block
-    "gateway.worker_timeout" => base.gateway.worker_timeout, bounds = "at most a day";
-    /// How long a new client [waits for a worker](../concepts/worker-failures.md#no-worker)
-    "gateway.no_worker_timeout" => base.gateway.no_worker_timeout, bounds = "at most a day";
-    /// With the placement `single`, how long the next worker waits for [the shutdown code of the active one](../guides/stateful-and-single-process-apps.md#saving-at-shutdown)
-    "gateway.save_timeout" => base.gateway.save_timeout, bounds = "at most a day";
-    /// Workers with a link to this node
+    /// The node treats a worker as failed if the worker sends nothing for this long. Raise the
+    /// timeout if your handlers block the worker for longer
+    "gateway.worker_timeout" => base.gateway.worker_timeout, bounds = "up to 1 day";
+    /// How long a new client waits [when no worker is
+    /// available](../concepts/worker-failures.md#no-worker)
+    "gateway.no_worker_timeout" => base.gateway.no_worker_timeout, bounds = "up to 1 day";
+    /// How long the next worker waits for the active worker to [finish its shutdown
+    /// code](../guides/stateful-and-single-process-apps.md#saving-at-shutdown). Applies only if
+    /// `gateway.placement` is `single`
+    "gateway.save_timeout" => base.gateway.save_timeout, bounds = "up to 1 day";
+    /// The maximum number of workers that can connect to this node
     "gateway.max_workers" => base.gateway.max_workers, bounds = "at least 1";
-    /// Frames that a worker has not handled yet: [limits](limits.md)
+    /// The maximum number of frames (messages from the node) that a worker has not handled yet. At
+    /// [this limit](limits.md#workers), the node stops reading from the worker's clients
     "gateway.max_pending_frames" => base.gateway.max_pending_frames, bounds = "at least 1";
-    /// The same limit in bytes
+    /// The maximum total size of the frames that a worker has not handled yet
     "gateway.max_pending_bytes" => base.gateway.max_pending_bytes, bounds = "at least 1";
-    /// Events that may wait for a client without a worker
+    /// The maximum number of events that the node queues from a client while that client has no
+    /// worker
     "gateway.max_waiting_events" => base.gateway.max_waiting_events, bounds = "at least 1";
-    /// The same limit in bytes
+    /// The maximum total size of the events that the node queues from a client while that client
+    /// has no worker
     "gateway.max_waiting_bytes" => base.gateway.max_waiting_bytes, bounds = "at least 1";
-    /// Largest message of a worker, with attachments. A larger one ends the link
+    /// The maximum size of a message from a worker, including attachments. If the node receives a
+    /// larger message, it closes the worker connection
     "gateway.max_message_bytes" => base.gateway.max_message_bytes, bounds = "at most 16 MiB";
-    /// Largest `socket.data` that is kept for the next worker. Beyond it, the worker gets a warning
+    /// The maximum size of a `socket.data` value that the node keeps for the socket's next worker.
+    /// If the data is larger, the worker receives a warning
     "gateway.max_data_bytes" => base.gateway.max_data_bytes, bounds = "at least 1";
-    /// Which clients [must have the same worker](../guides/stateful-and-single-process-apps.md). The same on every node
+    /// The [placement rule](../guides/stateful-and-single-process-apps.md), which decides which
+    /// clients must share a worker. Use the same value on every node
     "gateway.placement" => base.gateway.placement,
         bounds = "`single`, `namespace`, `query:NAME` or `cookie:NAME`";
-    /// The application runs as [one process](../guides/stateful-and-single-process-apps.md#a-single-process-with-systemd). Its shutdown does not wait for sleeping clients, and a second worker causes a warning
+    /// Declares that you run a [single-process
+    /// application](../guides/stateful-and-single-process-apps.md#a-single-process-with-systemd).
+    /// The worker then does not wait for unresponsive clients when it shuts down, and starting a
+    /// second worker causes a warning
     "gateway.one_process" => base.gateway.one_process;
-    /// Give new clients to the [workers of this node](../concepts/workers.md), if it has any
+    /// Whether the node assigns new clients to the [workers](../concepts/workers.md) that are
+    /// connected to it, if it has any, rather than to workers on other nodes
     "gateway.prefer_own_workers" => base.gateway.prefer_own_workers,
-        default = "`true` with direct delivery; otherwise [while the load is even](../concepts/workers.md)";
+        default = "`true` with direct delivery; otherwise only while the workers are evenly loaded";
 
-    /// Address of the [HTTP API for backends](http-api.md)
+    /// The address on which the node serves the [HTTP API](http-api.md)
     "push.address" => push.address,
-        bounds = "loopback, unless `push.keys` is set",
+        bounds = "a loopback address, unless `push.keys` is set",
         port = Some(7001),
         default = "off";
-    /// [API keys](http-api.md#keys) of backends: in plain text, as `sha256:<hex>`, or as a table
-    "push.keys" => push.keys, bounds = "at least 16 characters of ASCII, no spaces";
-    /// Largest body of a call
+    /// The [API keys](http-api.md#keys) that backends authenticate with, each in plain text, as
+    /// `sha256:<hex>`, or as a table
+    "push.keys" => push.keys, bounds = "at least 16 ASCII characters, no spaces";
+    /// The maximum size of a request body
     "push.max_body_bytes" => push.max_body_bytes, bounds = "1 KiB to 24 MiB";
-    /// Authenticated connections of backends
+    /// The maximum number of authenticated connections from backends to this node
     "push.max_connections" => push.max_connections, bounds = "1 to 1000000";
-    /// Idempotency keys of the last 5 minutes, in the whole cluster. See
-    /// [sizing](../operations/capacity-planning.md)
+    /// The maximum number of idempotency keys that the whole cluster remembers. Each key is kept
+    /// for 5 minutes. See [Capacity planning](../operations/capacity-planning.md)
     "push.max_keys" => push.max_keys, bounds = "1 to 100000000";
 
-    /// Namespaces whose clients need a [token](../guides/token-authentication.md#tokens). `"*"` is all but that of the admin
-    /// UI
-    "auth.namespaces" => auth.namespaces, bounds = "not with `session.sources`";
-    /// Secrets for tokens with HS256, HS384 or HS512. The first signs, all verify
-    "auth.secrets" => auth.secrets, bounds = "from 32 characters";
-    /// URL or file with the public keys of an [identity provider](../guides/identity-providers.md): a JWKS, or PEM
+    /// The namespaces in which clients must present a
+    /// [token](../guides/token-authentication.md#tokens). `"*"` means all namespaces except the one
+    /// that the admin UI uses
+    "auth.namespaces" => auth.namespaces, bounds = "cannot be combined with `session.sources`";
+    /// The secrets for tokens that are signed with HS256, HS384 or HS512. The first secret signs
+    /// new tokens, and all of them are accepted for verification
+    "auth.secrets" => auth.secrets, bounds = "at least 32 characters";
+    /// The URL or file that contains the public keys of an [identity
+    /// provider](../guides/identity-providers.md), in JWKS or PEM format
     "auth.jwks" => auth.jwks,
-        bounds = "needs `auth.issuer` and `auth.audience`, except for a file in PEM",
+        bounds = "requires `auth.issuer` and `auth.audience`, unless it is a PEM file",
         listed = |config| config.auth.jwks.as_deref().map(without_credentials).into();
-    /// HTTP proxy through which these keys are loaded, such as `http://name:password@proxy:3128`
+    /// The HTTP proxy through which the node loads `auth.jwks`, such as
+    /// `http://name:password@proxy:3128`
     "auth.jwks_proxy" => auth.jwks_proxy,
         listed = |config| config.auth.jwks_proxy.as_deref().map(without_credentials).into();
-    /// Allow an `http://` URL beyond loopback in `auth.jwks`. Anybody on that network can then
-    /// replace the keys
+    /// Allows `auth.jwks` to be an `http://` URL on a host other than loopback. Anyone on that
+    /// network can then replace the keys
     "auth.jwks_allow_plain" => auth.jwks_allow_plain;
-    /// The `iss` that each token must have, or a list of the allowed ones
+    /// The issuer (`iss`) that every token must have, or a list of allowed issuers
     "auth.issuer" => auth.issuer, is_list = false, listed = |it| text_or_list(&it.auth.issuer);
-    /// The audience that each token must have, or a list of the allowed ones
+    /// The audience that every token must have, or a list of allowed audiences
     "auth.audience" => auth.audience, is_list = false, listed = |it| text_or_list(&it.auth.audience);
-    /// Values that each token must have, as `claim=value`. Several values for one claim are
-    /// alternatives
+    /// The claims that every token must have, each written as `claim=value`. If you list several
+    /// values for one claim, a token needs only one of them
     "auth.required_claims" => auth.required_claims;
-    /// [Claims](../guides/identity-providers.md#claims) that become keys of the session, as `claim` or `key=claim`
+    /// The [claims](../guides/identity-providers.md#claims) to copy into the client's session, each
+    /// written as `claim` or `key=claim`
     "auth.session_claims" => auth.session_claims;
-    /// [Rooms](../guides/identity-providers.md#claims) for each client with a token, such as `team:{groups}`
+    /// The rooms that every client with a token joins. A room name can include
+    /// [claims](../guides/identity-providers.md#claims), as in `team:{groups}`
     "auth.rooms" => auth.rooms;
-    /// Rooms that each client with a token may join, such as `doc:{org_id}:*`
+    /// The rooms that every client with a token is allowed to join, such as `doc:{org_id}:*`
     "auth.may_join" => auth.may_join;
-    /// Also take the token from the header [`Authorization: Bearer`](../guides/client-libraries.md#tokens-in-a-header)
+    /// Whether the node also accepts a token in the [`Authorization: Bearer`
+    /// header](../guides/client-libraries.md#tokens-in-a-header)
     "auth.bearer_header" => auth.bearer_header;
-    /// Longest token
+    /// The maximum size of a token
     "auth.max_token_bytes" => auth.max_token_bytes, bounds = "1 KiB to 256 KiB";
-    /// Refuse tokens that are valid for longer, from `iat` to `exp`.
-    /// [Revocations](../guides/token-authentication.md#revoke-tokens) are kept for this time
+    /// The maximum lifetime of a token, from `iat` to `exp`. The node rejects tokens with a longer
+    /// lifetime, and keeps [revocations](../guides/token-authentication.md#revoke-tokens) for this
+    /// long
     "auth.max_lifetime" => auth.max_lifetime, bounds = "`1s` to 366 days";
-    /// How far the provider [backdates `iat`](../guides/identity-providers.md#microsoft-entra-id)
+    /// The time by which the identity provider [backdates the `iat`
+    /// claim](../guides/identity-providers.md#microsoft-entra-id)
     "auth.iat_offset" => auth.iat_offset, bounds = "whole seconds, up to `1h`";
-    /// The first of these claims that a token has is its audience
+    /// The claims that can contain the audience. The node uses the first one that is present in the
+    /// token
     "auth.claims.audience" => auth.claims.audience, bounds = "at least one";
-    /// The claim that has the user
+    /// The claim that identifies the user
     "auth.claims.user" => auth.claims.user;
-    /// The claim that has further keys of the session. `""` is none
+    /// The claim that contains additional session keys. Set it to `""` to read no such claim
     "auth.claims.session" => auth.claims.session;
-    /// The claim that has the rooms. `""` is none
+    /// The claim that lists the client's rooms. Set it to `""` to read no such claim
     "auth.claims.rooms" => auth.claims.rooms;
-    /// The claim that has the rooms that the client may join. `""` is none
+    /// The claim that lists the rooms that the client is allowed to join. Set it to `""` to read no
+    /// such claim
     "auth.claims.may_join" => auth.claims.may_join;
-    /// The claim that has the login, such as `sid`, to
-    /// [log out one device](../guides/token-authentication.md#log-out-one-device)
-    "auth.claims.login" => auth.claims.login, default = "none", bounds = "needs `auth.max_lifetime`";
+    /// The claim that identifies a user's login on one device, such as `sid`. Set it if you want to
+    /// [log out a single device](../guides/token-authentication.md#log-out-one-device)
+    "auth.claims.login" => auth.claims.login, default = "none", bounds = "requires `auth.max_lifetime`";
 
-    /// Rooms with [presence](../guides/presence.md), in all namespaces: names, and prefixes that end in `*`
+    /// The rooms in which the cluster tracks [presence](../guides/presence.md), in all namespaces.
+    /// Each entry is a room name, or a prefix followed by `*`
     "presence.rooms" => presence.rooms;
-    /// Session keys that watchers and `members` show as `info`
+    /// The session keys that are included in a member's `info`, which watching clients and the
+    /// `members` call receive
     "presence.keys" => presence.keys;
-    /// How long a user stays a member after a socket has ended
+    /// How long a user remains a member of a room after their socket disconnects
     "presence.grace" => presence.grace,
         bounds = "up to `1h`",
         is_valid = |config| config.presence.grace.as_secs_f64() <= 3600.0;
-    /// Who receives `joined` and `left`: `webhook` or `application`
-    "presence.notify" => presence.notify, default = "nobody";
+    /// Where the cluster sends the presence events `joined` and `left`: `webhook` or `application`
+    "presence.notify" => presence.notify, default = "not sent";
 
-    /// The backend's URL for [webhooks](../guides/webhooks.md): presence and the events of clients
+    /// The URL at which your backend receives [webhooks](../guides/webhooks.md) for presence events
+    /// and client events
     "webhook.url" => webhook.url,
         listed = |config| config.webhook.url.as_deref().map(without_credentials).into();
-    /// Secrets of Standard Webhooks. Each one signs every request
+    /// The signing secrets, in the Standard Webhooks format. Every request is signed with each of
+    /// these secrets
     "webhook.secrets" => webhook.secrets,
-        bounds = "`whsec_` and at least 24 bytes in base64";
-    /// Events of clients that go to the backend
+        bounds = "`whsec_` followed by at least 24 bytes in base64";
+    /// The names of the client events that the node forwards to your backend
     "webhook.events" => webhook.events,
-        bounds = "needs the application `push`";
-    /// Time for the backend's response to one request. Also for a handler of presence
+        bounds = "requires `push` in `apps`";
+    /// How long the node waits for your backend to respond to a request. The same timeout applies
+    /// to a presence handler in your application
     "webhook.timeout" => webhook.timeout,
         bounds = "`100ms` to `10m`",
         is_valid = |config| (100..=600_000).contains(&config.webhook.timeout.as_millis());
-    /// Requests for events of clients that this node has open at once
+    /// The maximum number of concurrent webhook requests that this node makes for client events
     "webhook.max_requests" => webhook.max_requests,
         bounds = "1 to 10000",
         is_valid = |config| (1..=10_000).contains(&config.webhook.max_requests);
 
-    /// [Events that clients may send to each other](../guides/client-to-client-events.md). Empty: off
-    "publish.events" => publish.events, bounds = "needs `publish.rooms`";
-    /// Rooms whose members may publish, in all namespaces: names, and prefixes that end in `*`
+    /// The names of the [events that clients may send to each
+    /// other](../guides/client-to-client-events.md). An empty list disables this feature
+    "publish.events" => publish.events, bounds = "requires `publish.rooms`";
+    /// The rooms whose members may publish events, in all namespaces. Each entry is a room name, or
+    /// a prefix followed by `*`
     "publish.rooms" => publish.rooms;
-    /// Keys of the sender's session that recipients get as `info`
+    /// The keys from the sender's session that recipients receive as `info`
     "publish.keys" => publish.keys;
-    /// Events that one socket may publish in a second
+    /// The maximum number of events that one socket may publish per second
     "publish.rate" => publish.rate,
         bounds = "1 to 1000",
         is_valid = |config| (1..=1000).contains(&config.publish.rate);

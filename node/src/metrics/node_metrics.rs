@@ -6,25 +6,26 @@ use super::instruments::{Counter, Delays, Tally};
 declare_counters! {
     // Packets.
 
-    /// Engine.IO packets from clients.
+    /// Engine.IO packets received from clients.
     "flotilla_packets_received_total" { pub(crate) static PACKETS_RECEIVED; }
     /// Packets written to clients.
     "flotilla_packets_sent_total" { pub(crate) static PACKETS_SENT; }
-    /// Bytes from clients: WebSocket frames and bodies of POST requests.
+    /// Bytes received from clients in WebSocket frames and POST bodies.
     "flotilla_received_bytes_total" { pub(crate) static RECEIVED_BYTES; }
-    /// Bytes written to clients: WebSocket frames and answers to polls.
+    /// Bytes sent to clients in WebSocket frames and polling responses.
     "flotilla_sent_bytes_total" { pub(crate) static SENT_BYTES; }
     /// Packets that this node encoded. A packet is encoded once for all its recipients.
     "flotilla_encodes_total" { pub static ENCODES; }
-    /// Packets added to the outbox of a client.
+    /// Packets added to a client's outbox (its send buffer).
     "flotilla_deliveries_total" { pub(crate) static DELIVERIES; }
-    /// Packets that were not delivered: `volatile` (the client could not take it at that moment, or
-    /// its node was not reachable), `outbox_full` (a volatile packet did not fit), `slow_consumer`
-    /// (its client was disconnected because it read too slowly), `peer_refused` (another node could
-    /// not take it), `inbound_full` (too much from other nodes was waiting on this one). Events of
-    /// clients that reached no handler: `event_ended` (the socket or its connection had ended),
-    /// `event_refused` (by a limit, a drain or the protocol), `event_unhandled` (no handler takes
-    /// it), `event_worker` (dropped by a worker, or on the way to it).
+    /// Dropped packets. The reasons for outgoing packets are `volatile` (the client was not ready
+    /// for a volatile packet, or its node was unreachable), `outbox_full` (a volatile packet did
+    /// not fit in the outbox), `slow_consumer` (the client was disconnected for reading too
+    /// slowly), `peer_refused` (the packet could not be queued for another node) and `inbound_full`
+    /// (this node's queue for packets from other nodes was full). The reasons for client events
+    /// that reached no handler are `event_ended` (the socket or its connection had closed),
+    /// `event_refused` (rejected by a limit, a shutdown or the protocol), `event_unhandled` (the
+    /// event has no handler) and `event_worker` (dropped by a worker, or on the way to one).
     "flotilla_drops_total" by reason {
         /// Volatile packets that the client could not take at once, whose peer was unreachable, or
         /// that could not keep their order.
@@ -43,16 +44,17 @@ declare_counters! {
         pub(crate) static DROPS_EVENT_WORKER = "event_worker";
     }
 
-    /// Acks of clients that are no longer awaited, because too many were pending: for one
-    /// `socket`, for all sockets of the `node`, or for one `worker`.
+    /// Client acks that the node stopped waiting for because too many were pending. The label names
+    /// the limit that was reached: per `socket`, per `node` or per `worker`.
     "flotilla_acks_given_up_total" by reason {
         pub(crate) static ACKS_GIVEN_UP_SOCKET = "socket";
         pub(crate) static ACKS_GIVEN_UP_NODE = "node";
         pub(crate) static ACKS_GIVEN_UP_WORKER = "worker";
     }
 
-    /// Packets in parcels: `sent`, `unkept` (no keeper took them, so they went through the log),
-    /// `fetched`, `lost` (no node could give them).
+    /// Packets in parcels (batches of emits that bypass the leader): `sent`, `unkept` (no other
+    /// node stored a copy, so they went through the Raft log), `fetched`, `lost` (no node could
+    /// supply them).
     "flotilla_parcel_packets_total" by event {
         pub(crate) static PARCEL_PACKETS_SENT = "sent";
         /// No keeper confirmed their parcel, or a store was full. They went through the log.
@@ -64,21 +66,24 @@ declare_counters! {
 
     // Clients that left, failed or were refused.
 
-    /// Connections that ended. The reason has underscores, as in `transport_close`.
+    /// Closed connections, by disconnect reason. Spaces in the reason become underscores, as in
+    /// `transport_close`.
     "flotilla_connections_closed_total" by reason { from CONNECTIONS_CLOSED.totals() }
-    /// Connections that this node closed for a rebalance.
+    /// Connections that this node closed to rebalance the cluster.
     "flotilla_connections_rebalanced_total" { pub(crate) static REBALANCED_CONNECTIONS; }
-    /// Rebalances that this node led: `even`, `stopped` (the log says why), `cancelled` (the
-    /// command ended, or the leader changed).
+    /// Rebalances that this node coordinated, by result: `even` (the connections are now balanced),
+    /// `stopped` (the log gives the reason), `cancelled` (the command exited, or the leader
+    /// changed).
     "flotilla_rebalances_total" by result {
         pub(crate) static REBALANCES: Rebalances { even, stopped, cancelled }
     }
-    /// Errors of clients: `http` (no HTTP, or a failed TLS handshake); `unknown_transport`,
-    /// `unknown_sid`, `bad_handshake_method`, `bad_request`, `forbidden`, `unsupported_version`
-    /// (the codes 0 to 5 of Engine.IO); `overlap` (a second GET or POST while one is open);
-    /// `too_long` (beyond `engine.max_payload_bytes`); `packet`, `frame` (no valid packet of
-    /// Engine.IO, or frame of WebSocket); `slow_request`; and errors of Socket.IO, such as
-    /// `connect_timeout` or `too_many_namespaces`.
+    /// Protocol errors caused by clients: `http` (invalid HTTP, or a failed TLS handshake),
+    /// `overlap` (a second GET or POST while the first is still open), `too_long` (larger than
+    /// `engine.max_payload_bytes`), `packet` (an invalid Engine.IO packet), `frame` (an invalid
+    /// WebSocket frame), `slow_request` (the body arrived too slowly). The Engine.IO error codes 0
+    /// to 5 appear as `unknown_transport`, `unknown_sid`, `bad_handshake_method`, `bad_request`,
+    /// `forbidden` and `unsupported_version`. Socket.IO errors have their own values, such as
+    /// `connect_timeout` and `too_many_namespaces`.
     "flotilla_protocol_errors_total" by kind {
         pub(crate) static PROTOCOL_ERRORS: ProtocolErrors {
             /// Bytes that are not an HTTP request.
@@ -108,13 +113,14 @@ declare_counters! {
             slow_request,
         } and SOCKETIO_ERRORS.totals()
     }
-    /// Handshakes answered with 503, so that a load balancer tries another node: `draining`,
-    /// `no_quorum`.
+    /// Handshakes that the node rejected with status 503 so that a load balancer tries another
+    /// node: `draining` (the node is shutting down), `no_quorum`.
     "flotilla_handshakes_refused_total" by reason {
         pub(crate) static HANDSHAKES_REFUSED: HandshakesRefused { draining, no_quorum }
     }
-    /// Clients refused by a namespace: `invalid_namespace` (it does not exist), `middleware`,
-    /// `session` (missing or invalid), `unavailable` (no agreement in time).
+    /// Rejected attempts to connect to a namespace: `invalid_namespace` (the namespace does not
+    /// exist), `middleware`, `session` (the session is missing or invalid), `unavailable` (the
+    /// cluster did not respond in time).
     "flotilla_connects_refused_total" by reason {
         pub(crate) static CONNECTS_REFUSED: ConnectsRefused {
             /// The namespace does not exist.
@@ -128,10 +134,10 @@ declare_counters! {
             unavailable,
         }
     }
-    /// Client streams closed because the node has too many open files.
+    /// TCP connections from clients that were closed because the node has too many open files.
     "flotilla_client_streams_refused_total" { pub(crate) static STREAMS_REFUSED; }
-    /// Connections and events refused by a setting of `limits`: `connection_rate`, `address_rate`,
-    /// `event_rate`.
+    /// Connections and events rejected by a rate limit in `[limits]`: `connection_rate`,
+    /// `address_rate`, `event_rate`.
     "flotilla_rate_limited_total" by limit {
         pub(crate) static RATE_LIMITED: RateLimited {
             connections = "connection_rate",
@@ -139,9 +145,10 @@ declare_counters! {
             events = "event_rate",
         }
     }
-    /// Times that a client reached a limit that protects the others: `handlers_paused`,
-    /// `handlers_refused` (too many handlers wait), `room_name` (too long), `session_bytes`,
-    /// `session_total_bytes`.
+    /// Times that a client reached a limit that protects other clients: `handlers_paused` and
+    /// `handlers_refused` (too many unfinished handlers), `room_name` (a room name was too long),
+    /// `session_bytes` (a session was too large), `session_total_bytes` (the memory for sessions
+    /// was full).
     "flotilla_client_limits_total" by reason {
         pub(crate) static CLIENT_LIMITS: ClientLimits {
             pauses = "handlers_paused",
@@ -154,45 +161,49 @@ declare_counters! {
 
     // Handlers.
 
-    /// Events that did not fit their handler or route. In the API dialect, also failed calls and
-    /// refused subscriptions.
+    /// Events that were rejected because they did not match what their Rust handler or route
+    /// expects. In the API dialect, this includes failed calls and rejected subscriptions.
     "flotilla_events_refused_total" { pub(crate) static EVENTS_REFUSED; }
-    /// Queries of API subscribers that took too long for an emit, and counted as not met.
+    /// Subscription queries in the API dialect that took too long to evaluate for an emit, and were
+    /// treated as not matching.
     "flotilla_api_queries_given_up_total" { pub(crate) static QUERIES_GIVEN_UP; }
-    /// Failed connects of controllers, handler errors that no ack reported, and events refused
-    /// because too many waited for the connect handlers.
+    /// Errors in the controller dialect: failed connection attempts, handler errors that were not
+    /// reported in an ack, and events rejected because too many were waiting for the connect
+    /// handlers.
     "flotilla_controller_errors_total" { pub static CONTROLLER_ERRORS; }
 
     // Consensus.
 
-    /// Changes that will never be committed: no quorum, or too many were waiting. `Draining`, a
-    /// change that is too large, and changes before the first lease of a node do not count.
+    /// Changes that were rejected because there was no quorum or the queue was full. This excludes
+    /// changes that were too large, that failed with `Draining`, or that were made before the node
+    /// received its first lease.
     "flotilla_raft_changes_refused_total" { pub(crate) static PROPOSALS_REFUSED; }
-    /// Proposals sent again after an attempt with an unknown result. Each is applied once.
+    /// Proposals that were resent because the result of the previous attempt was unknown. A resent
+    /// proposal is still applied only once.
     "flotilla_raft_proposals_repeated_total" { pub(crate) static PROPOSALS_REPEATED; }
     /// Leader changes that this node has seen.
     "flotilla_raft_leader_changes_total" { pub(crate) static LEADER_CHANGES; }
-    /// Snapshot files that this node could not read, and has replaced.
+    /// Unreadable snapshot files that this node has replaced.
     "flotilla_raft_snapshots_damaged_total" { pub(crate) static SNAPSHOTS_DAMAGED; }
-    /// 1 if this node has dropped a half-written record of its log at the start.
+    /// 1 if this node discarded a partially written record from its Raft log at startup.
     "flotilla_raft_torn_writes_total" { pub(crate) static TORN_WRITES; }
 
     // The log.
 
-    /// Lines of the log that were lost, because standard error was not read, or failed.
+    /// Log lines that were lost because nothing was reading standard error, or because writing to
+    /// it failed.
     "flotilla_log_lines_dropped_total" { pub(crate) static LOG_LINES_DROPPED; }
 
     // Links between nodes.
 
-    /// Messages to other nodes.
+    /// Messages sent to other nodes.
     "flotilla_peer_messages_sent_total" { pub(crate) static PEER_MESSAGES_SENT; }
-    /// Messages from other nodes.
+    /// Messages received from other nodes.
     "flotilla_peer_messages_received_total" { pub(crate) static PEER_MESSAGES_RECEIVED; }
-    /// Bytes of the messages to other nodes.
+    /// Total size of the messages sent to other nodes.
     "flotilla_peer_sent_bytes_total" { pub(crate) static PEER_SENT_BYTES; }
-    /// Connections to the port for nodes that did not come from a node: `garbage` (no HTTP/2),
-    /// `silent` (nothing sent for 5 s), `unauthenticated` (no encryption, or another secret or
-    /// certificate).
+    /// Rejected connections to the cluster port: `garbage` (not HTTP/2), `silent` (nothing was sent
+    /// for 5 s), `unauthenticated` (unencrypted, or with the wrong secret or certificate).
     "flotilla_node_connections_refused_total" by reason {
         pub(crate) static NODE_CONNECTIONS_REFUSED: NodeConnectionsRefused {
             /// The connection sent something other than HTTP/2.
@@ -207,7 +218,8 @@ declare_counters! {
 
     // Relayed requests.
 
-    /// Requests that this node relayed and the owner answered: `poll`, `post`, `upgrade`.
+    /// Requests that this node relayed to the connection's owner, and that the owner answered:
+    /// `poll`, `post`, `upgrade`.
     "flotilla_relayed_requests_total" by kind {
         pub(crate) static RELAYED_REQUESTS: RelayedRequests {
             poll,
@@ -216,8 +228,8 @@ declare_counters! {
             upgrade,
         }
     }
-    /// Requests without an answer from the owner: `unknown_owner` (the node is gone),
-    /// `unreachable`, `lost` (the node failed during the request).
+    /// Relayed requests that the connection's owner did not answer: `unknown_owner` (the owner is
+    /// no longer a live member), `unreachable`, `lost` (the owner failed during the request).
     "flotilla_relay_failures_total" by reason {
         pub static RELAY_FAILURES: RelayFailures {
             /// The node that the sid names is not a live member.
@@ -237,7 +249,7 @@ declare_counters! {
     // Recovery. The struct `Recoveries` holds the counters of three metrics.
 
     /// Attempts to recover a socket: `recovered`, `refused` (the client got a new socket),
-    /// `renewed` (the client stayed connected while its node was cut off).
+    /// `renewed` (the client stayed connected while its node was cut off from the cluster).
     "flotilla_recoveries_total" by outcome {
         from vec![
             ("recovered", RECOVERIES.recovered.total()),
@@ -245,12 +257,14 @@ declare_counters! {
             ("refused", RECOVERIES.refused.total()),
         ]
     }
-    /// Why a client got a new socket: `unknown_socket` (it has ended, as after `max_age`),
-    /// `other_claims` (a token with fewer rights, or a wrong `pid`), `disconnected` (by the
-    /// application), `evicted` (a packet for it is gone: raise `max_bytes`), `unindexed_filter`
-    /// (add the filter's key to `session.index`), `history` (too many changes of rooms or session),
-    /// `outbox` (the missed packets exceed `outbox.max_bytes` or `max_packets`), `data_lost` (the
-    /// copy of `socket.data` was dropped).
+    /// Failed recoveries, in which the client got a new socket: `unknown_socket` (the socket no
+    /// longer exists, for example after `max_age`), `other_claims` (the token has fewer
+    /// permissions, or the `pid` is wrong), `disconnected` (the application disconnected the
+    /// socket), `evicted` (a missed packet is no longer stored, so raise `max_bytes`),
+    /// `unindexed_filter` (a dropped packet had a session filter whose key is not in
+    /// `session.index`), `history` (the socket's rooms or session changed too often), `outbox` (the
+    /// missed packets do not fit in the outbox), `data_lost` (the stored copy of `socket.data` was
+    /// dropped).
     "flotilla_recoveries_refused_total" by reason {
         /// Why a client has not got its socket back.
         enum RecoveryRefusal {
@@ -264,21 +278,21 @@ declare_counters! {
             DataLost = "data_lost",
         }
     }
-    /// Packets sent to clients that came back, because they had missed them.
+    /// Missed packets that were replayed to clients after they reconnected.
     "flotilla_replayed_packets_total" { from vec![("", RECOVERIES.replayed.total())] }
-    /// Sockets whose `socket.data` was not kept because it was longer than 1 MiB.
+    /// Sockets whose `socket.data` was not stored for recovery because it was larger than 1 MiB.
     "flotilla_socket_data_left_out_total" { from vec![("", RECOVERIES.data_left_out.total())] }
 }
 
 declare_histograms! {
     pub(crate) fn histograms;
 
-    /// Time from the encoding of a packet on this node until it is written to a client.
+    /// Time from encoding a packet on this node until it is written to a client.
     "flotilla_delivery_delay_seconds" { pub(crate) static DELIVERY_DELAY; }
-    /// Time from the proposal of a batch to its commit. A single node proposes no packets, except
-    /// in namespaces with recovery.
+    /// Time from proposing a batch of changes until it is committed. In a single-node cluster,
+    /// emits are included only if their namespace has recovery.
     "flotilla_raft_proposal_duration_seconds" { pub(crate) static PROPOSAL_DURATION; }
-    /// Time of each sync of the log.
+    /// Time taken to sync the Raft log to disk.
     "flotilla_raft_sync_duration_seconds" { pub(crate) static SYNC_DURATION; }
 }
 

@@ -4,18 +4,18 @@ use super::declare::declare_counters;
 use super::instruments::Counter;
 
 declare_counters! {
-    /// Events of presence that the backend has confirmed. Grows only on the leader.
+    /// Presence events that the backend has confirmed. Only the leader counts them.
     "flotilla_presence_events_total" { pub(crate) static CONFIRMED_EVENTS; }
-    /// Events of presence that cancelled each other, because the backend was far behind. Grows only
-    /// on the leader.
+    /// Presence events that cancelled each other out because the backend was far behind. Only the
+    /// leader counts them.
     "flotilla_presence_cancelled_events_total" { pub(crate) static CANCELLED_EVENTS; }
-    /// Batches sent to the webhook or to a handler: `confirmed`, `failed`. Grows only on the
-    /// leader.
+    /// Batches of presence events sent to the webhook or to a handler: `confirmed`, `failed`. Only
+    /// the leader counts them.
     "flotilla_presence_batches_total" by outcome {
         pub(crate) static PRESENCE_BATCHES: PresenceBatches { confirmed, failed }
     }
-    /// Events of clients for the webhook: `answered`, `refused` (4xx), `failed` (no ack),
-    /// `cancelled` (by `revoke`).
+    /// Client events addressed to the webhook: `answered`, `refused` (the backend returned a 4xx
+    /// status), `failed` (the client got no ack), `cancelled` (by a `revoke` call).
     "flotilla_webhook_events_total" by outcome {
         pub(crate) static WEBHOOK_EVENTS: WebhookEvents { answered, refused, failed, cancelled }
     }

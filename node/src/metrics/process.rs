@@ -35,42 +35,42 @@ pub(super) fn read() -> Vec<Metric<f64>> {
     let row = |value: Option<f64>| -> Rows<f64> { value.into_iter().map(|v| ("", v)).collect() };
     vec![
         metric! {
-            /// Always 1. The label is the version of Flotilla.
+            /// Always 1. The label contains the Flotilla version.
             "flotilla_build_info" by version => vec![(env!("CARGO_PKG_VERSION"), 1.0)]
         },
         metric! {
-            /// When the first certificate of a chain in use expires, in seconds since 1970:
-            /// `listen.tls.certificate`, `cluster.tls.certificate`.
+            /// The earliest expiry in each certificate chain that the node uses, as a Unix
+            /// timestamp: `listen.tls.certificate`, `cluster.tls.certificate`.
             "flotilla_certificate_expiry_timestamp_seconds" by setting
                 => lock_expiries().iter().map(|(setting, at)| (*setting, *at as f64)).collect()
         },
         metric! {
-            /// CPU time of the process, in user and system mode.
+            /// User and system CPU time used by the process.
             "process_cpu_seconds_total" => row(sum(seconds(14), seconds(15)))
         },
         metric! {
-            /// When the process started, in seconds since 1970.
+            /// Start time of the process, as a Unix timestamp.
             "process_start_time_seconds" => row(sum(number_after(&system, "btime"), seconds(22)))
         },
         metric! {
-            /// Memory of the process that is in RAM.
+            /// Resident memory size of the process.
             "process_resident_memory_bytes" => row(bytes("VmRSS:"))
         },
         metric! {
-            /// Size of the address space of the process.
+            /// Virtual memory size of the process.
             "process_virtual_memory_bytes" => row(bytes("VmSize:"))
         },
         metric! {
-            /// Threads of the process.
+            /// Number of threads in the process.
             "process_threads" => row(number_after(&status, "Threads:"))
         },
         metric! {
-            /// Open files of the process, including sockets. Before Linux 6.2, counting them is
-            /// slow, so the count is missing once more than 16,384 files were open.
+            /// Open file descriptors, including network sockets. Counting them is slow before Linux
+            /// 6.2, so on those kernels the metric disappears once more than 16,384 have been open.
             "process_open_fds" => row(open_files(&status))
         },
         metric! {
-            /// The limit of open files.
+            /// The maximum number of open file descriptors.
             "process_max_fds" => row(system::open_file_limit().map(|max| max as f64))
         },
     ]

@@ -4,7 +4,7 @@ use super::declare::declare_counters;
 use super::instruments::Counter;
 
 declare_counters! {
-    /// Calls that have succeeded, by their name, such as `emit`. A batch counts once.
+    /// Successful HTTP API calls, by call name, such as `emit`. A batch counts as one call.
     "flotilla_push_calls_total" by call {
         /// The calls of push, by their paths.
         enum CallName {
@@ -24,7 +24,7 @@ declare_counters! {
             ResetPresence = "reset_presence",
         }
     }
-    /// Calls that have failed, by the code of the error.
+    /// Failed HTTP API calls, by error code.
     "flotilla_push_errors_total" by code {
         /// The `code` of a call that has failed.
         enum ErrorCode {
@@ -48,13 +48,15 @@ declare_counters! {
             Timeout = "Timeout",
         }
     }
-    /// Calls that changed nothing, because their `Idempotency-Key` was known.
+    /// HTTP API calls that changed nothing because their `Idempotency-Key` had already been used.
     "flotilla_push_repeats_total" { pub(crate) static REPEATS; }
-    /// Calls whose session filter had a number for a text, the reverse, or a very large number.
+    /// HTTP API calls with a suspicious session filter: a number where sessions have a string, a
+    /// string where they have a number, or a very large number.
     "flotilla_push_filter_hints_total" { pub(crate) static FILTER_HINTS; }
-    /// Tokens that clients have shown: `Accepted`, `Renewed` on a connection, or the code of the
-    /// refusal. With these the client tries again: `NoKeys` (the JWKS cannot be loaded),
-    /// `UnknownKey` (it lacks the key so far), `TooEarly` (`nbf`).
+    /// Tokens presented by clients: `Accepted`, `Renewed` (on an open connection), or the error
+    /// code of the rejection. Clients retry after `NoKeys` (the JWKS cannot be loaded),
+    /// `UnknownKey` (the JWKS does not contain the key yet) and `TooEarly` (the `nbf` time is in
+    /// the future).
     "flotilla_tokens_total" by outcome {
         /// What has become of a token. For a refusal, this is the code that the client gets.
         enum TokenOutcome {
@@ -73,12 +75,13 @@ declare_counters! {
     }
     /// Connections that were closed because their token expired.
     "flotilla_token_expiries_total" { pub(crate) static TOKEN_EXPIRIES; }
-    /// Events of clients that met a temporary failure: `waited` (for the rate limit, a quorum or a
-    /// key), `no_ack` (given up without the ack that the client wants).
+    /// Client events affected by a temporary failure: `waited` (the event waited for the rate
+    /// limit, a quorum or a key), `no_ack` (the node gave up on the event without sending the
+    /// requested ack).
     "flotilla_temporary_failures_total" by outcome {
         pub(crate) static TEMPORARY_FAILURES: TemporaryFailures { waited, no_ack }
     }
-    /// Events that clients have published to each other: `Sent`, or the code of the refusal.
+    /// Events that clients published to each other: `Sent`, or the error code of the rejection.
     "flotilla_published_events_total" by outcome {
         /// What has become of a `flotilla:publish`.
         enum PublishOutcome {

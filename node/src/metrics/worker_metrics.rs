@@ -4,37 +4,41 @@ use super::declare::{declare_counters, declare_histograms};
 use super::instruments::{Counter, Delays};
 
 declare_counters! {
-    /// Connections taken from their worker: `released` (it stopped in order), `lost`.
+    /// Client connections that were taken away from their worker: `released` (the worker shut down
+    /// gracefully), `lost` (the worker failed).
     "flotilla_worker_moves_total" by reason {
         pub(crate) static MOVES_RELEASED = "released";
         pub(crate) static MOVES_LOST = "lost";
     }
-    /// Workers of this node that have crashed, hung or lost their link. A planned stop does not count.
+    /// Workers on this node that crashed, hung or lost their connection. A graceful shutdown does
+    /// not count.
     "flotilla_workers_lost_total" { pub(crate) static WORKERS_LOST; }
-    /// Workers that were refused: wrong key, path, version or TLS, too many, or the node is not
-    /// ready.
+    /// Rejected worker connections. The cause is a wrong key, path, version or TLS configuration,
+    /// too many workers, or a node that is not ready.
     "flotilla_worker_links_refused_total" { pub(crate) static LINKS_REFUSED; }
-    /// Workers that have moved their link from this node to another, with their sockets.
+    /// Times that a worker switched from this node to another node and kept its sockets.
     "flotilla_worker_link_moves_total" { pub(crate) static LINK_MOVES; }
-    /// Emits and other calls that workers have dropped: too large, or too many without a link.
+    /// Emits and other calls that workers dropped, either because a call was too large or because
+    /// too many calls piled up while the worker was disconnected.
     "flotilla_worker_emits_dropped_total" { pub(crate) static EMITS_DROPPED; }
-    /// Clients that were told to try again, because no worker took them in time.
+    /// Clients that were told to retry because no worker accepted them in time.
     "flotilla_worker_clients_turned_away_total" { pub(crate) static CLIENTS_TURNED_AWAY; }
-    /// Handshakes with the header `Flotilla-Retry` that got a 503 while the worker of this node
-    /// restarted. The load balancer takes them to another node.
+    /// Handshakes with a `Flotilla-Retry` header that were rejected with status 503 while this
+    /// node's worker was restarting. The load balancer retries them on another node.
     "flotilla_worker_handshakes_passed_on_total" { pub(crate) static HANDSHAKES_PASSED_ON; }
-    /// Clients that were disconnected, because their worker had dropped their socket, or this
-    /// node could not reach it.
+    /// Clients that were disconnected because their worker had dropped their socket, or because
+    /// this node could not reach the worker.
     "flotilla_worker_sockets_unserved_total" { pub(crate) static SOCKETS_UNSERVED; }
-    /// Frames of workers that were invalid or could not be carried out. The worker gets a warning.
+    /// Frames from workers that were invalid or could not be executed. The worker receives a
+    /// warning.
     "flotilla_worker_frames_refused_total" { pub(crate) static FRAMES_REFUSED; }
-    /// Acks of workers that were not sent, because emits or joins before them had failed.
+    /// Worker acks that were not sent to the client because an earlier emit or join had failed.
     "flotilla_worker_acks_withheld_total" { pub(crate) static ACKS_WITHHELD; }
 }
 
 declare_histograms! {
     pub(crate) fn histograms;
 
-    /// Time from reading an event until its worker reports it as done.
+    /// Time from reading an event until the worker reports that it has handled the event.
     "flotilla_worker_delay_seconds" { pub(crate) static DELAY; }
 }

@@ -45,43 +45,55 @@ pub(crate) fn write_series(all: &[EventSeries], text: &mut String) {
     };
     write(
         "flotilla_events_total",
-        "Events of this node's clients that were passed to the application.",
+        "Events from this node's clients that were passed to the application.",
         |it| it.counts.events,
     );
     write(
         "flotilla_events_failed_total",
-        "Events whose handler has thrown, panicked or returned an error, or whose webhook request \
-         has failed.",
+        "Events whose handler threw an exception, panicked or returned an error, or whose webhook \
+         request failed.",
         |it| it.counts.failures,
     );
-    write("flotilla_event_acks_awaited", "Events whose client waits for an ack.", |it| it.awaited);
+    write(
+        "flotilla_event_acks_awaited",
+        "Events for which a client is still waiting for an ack.",
+        |it| it.awaited,
+    );
     write(
         "flotilla_event_acks_overdue_total",
-        "Acks that usually arrive, but were missing after 10 s and twice their usual time.",
+        "Acks that were still missing after both 10 s and twice their usual time. Only events \
+         that are normally acknowledged count.",
         |it| it.counts.missed,
     );
-    write("flotilla_event_names_failing", "Event names whose handlers often fail.", |it| {
-        it.names_with(Symptom::Failing)
-    });
-    write("flotilla_event_names_stalled", "Event names whose acks are often overdue.", |it| {
-        it.names_with(Symptom::MissingAcks)
-    });
+    write(
+        "flotilla_event_names_failing",
+        "Number of event names whose handlers fail frequently.",
+        |it| it.names_with(Symptom::Failing),
+    );
+    write(
+        "flotilla_event_names_stalled",
+        "Number of event names whose acks are frequently overdue.",
+        |it| it.names_with(Symptom::MissingAcks),
+    );
     write(
         "flotilla_event_names_slow",
-        "Event names whose acks are much slower than usual.",
+        "Number of event names whose acks are much slower than usual.",
         |it| it.names_with(Symptom::SlowAcks),
     );
-    write("flotilla_event_clients_failing", "Clients that a failing event name affects.", |it| {
-        it.failing_clients
-    });
+    write(
+        "flotilla_event_clients_failing",
+        "Clients affected by an event whose handler fails frequently.",
+        |it| it.failing_clients,
+    );
     write(
         "flotilla_event_clients_with_failures",
-        "Clients with failures of an event name of which 5 % or more fail.",
+        "Clients affected by an event whose handler fails at least 5% of the time.",
         |it| it.clients_with_failures,
     );
     write(
         "flotilla_event_clients_stalled",
-        "Clients that miss the acks of an event name, which used to be reliable and have all stopped.",
+        "Clients affected by an event that used to be acknowledged reliably and no longer gets \
+         any acks.",
         |it| it.stalled_clients,
     );
     write_histogram(all, text);
@@ -94,17 +106,17 @@ pub(super) fn write_logins(logins: &Logins, is_locked_out: bool, now: Instant, t
     };
     write(
         "flotilla_logins_failing",
-        "1 if logins used to succeed, and nearly all are now refused, else 0.",
+        "1 if connection attempts used to succeed and nearly all are now rejected, otherwise 0.",
         is_locked_out.into(),
     );
     write(
         "flotilla_connection_handlers_failed_total",
-        "Runs of a `connection` handler that have thrown, panicked or returned an error.",
+        "Times that a `connection` handler threw an exception, panicked or returned an error.",
         logins.total_failures,
     );
     write(
         "flotilla_connection_handlers_failing",
-        "1 if `connection` handlers often fail, else 0.",
+        "1 if `connection` handlers fail frequently, otherwise 0.",
         logins.failures(now).is_some().into(),
     );
 }
@@ -116,7 +128,8 @@ fn write_head(name: &str, help: &str, text: &mut String) {
 
 fn write_histogram(all: &[EventSeries], text: &mut String) {
     let name = "flotilla_event_ack_duration_seconds";
-    let help = "Time from an event until the application's ack, by `event`.";
+    let help =
+        "Time from receiving an event until the application acknowledges it, labelled by `event`.";
     *text += &format!("# HELP {name} {help}\n# TYPE {name} histogram\n");
     for EventSeries { label, counts, .. } in all {
         let finite = BOUNDS_MS[..BOUNDS_MS.len() - 1].iter();
