@@ -20,12 +20,12 @@ test: ## Runs the tests that need no root, browser or Redis; SKIP_PASSED=1 skips
 # These suites are in parts.toml. Their lines here are for `make help`.
 # cluster-test: ## Tests clusters of real nodes with faults: kills, pauses, partitions, full disks.
 # comeback-test: ## Tests real applications and clients through random faults; MINUTES=30 runs longer.
-# faults-test: ## Tests that a hung disk or a cut link does no more harm than kill -9.
+# faults-test: ## Tests that a hung disk or a broken network connection does no more harm than kill -9.
 # sim-test: ## Tests simulated clusters with faults. A seed repeats its run exactly.
 
 # ---- Develop ----
 
-setup: tools web npm-packages pip-packages kubernetes ## Installs what the tests need. Without root, prints one command for the packages of the system.
+setup: tools web npm-packages pip-packages kubernetes ## Installs what the tests need. Without root, prints the command that installs the system packages.
 
 dev: local-build ## Starts a node for development, with workers, the HTTP API, tokens and the admin UI; DEV_ARGS=--no-workers.
 	@exec target/$(PROFILE)/flotilla dev $(DEV_ARGS)
@@ -38,9 +38,9 @@ types: ## Only checks the types of the Rust workspace, with its tests and exampl
 
 CHECKS := format rust-check js-check python-check shell-check packages-check programs sim-build
 check: TOOLS_FOR = $(CHECKS)
-check: tools $(CHECKS) ## Format and lints; a warning is an error.
+check: tools $(CHECKS) ## Checks formatting and runs the linters; a warning is an error.
 
-quick: ## The check before a commit. It ends by naming the further suites that the changes need; SINCE=HEAD.
+quick: ## Runs the checks before a commit, and then lists the other suites that your changes need; SINCE=HEAD.
 	@$(RUN_PARTS) --advise '$(SINCE)' format rust-check unit-test differential-test
 
 test-ci: ## What CI runs: the parts of every run and one rotating group, on one build; CI_GROUP=2.
@@ -54,7 +54,7 @@ test-long: ## The nightly job: new seeds for MINUTES=180 in all, and then the fa
 
 # ---- Build and measure ----
 
-try: ## Installs the program of make cluster and the worker package into your project; APP=FOLDER.
+try: ## Installs an unoptimised flotilla binary and the worker package into your project; APP=FOLDER.
 	@[ -z "$${APP-}" ] || [ -x target/quick/flotilla ] || $(MAKE) --no-print-directory local-build PROFILE=quick
 	@python3 -B deploy/try_in_project.py target/quick/flotilla
 
@@ -86,7 +86,7 @@ example-%: web-if-possible ## Runs an example of node/examples on three nodes un
 	@$(LOCAL_BUILD) --example $*
 	@FLOTILLA_APPS='[]' exec $(CLUSTER) --config deploy/local.toml --flotilla target/$(PROFILE)/examples/$*
 
-bench: build ## Measures deliveries, latencies, losses, CPU time, parcels and a storm on a local cluster. Only one load: BENCH_ARGS="--scenario echo"
+bench: build ## Measures deliveries, latencies, losses, CPU time, parcels and a reconnect storm on a local cluster. To run one scenario: BENCH_ARGS="--scenario echo"
 	FLOTILLA_RAFT__DURABILITY=os FLOTILLA_NODE__SCHEDULING=batch \
 		target/release/bench --start $(NODES) --flotilla $(FLOTILLA) $(BENCH_ARGS)
 	$(if $(BENCH_ARGS),,@$(GROWTH) --only parcels)
@@ -306,7 +306,7 @@ BUILD = $(EMBED_WEB); cargo build --locked --package flotilla --package cluster-
 dist-notice:
 	@[[ "$(PGO)" =~ ^[01]?$$ ]] || { echo "PGO must be 0 or 1" >&2; exit 1; }
 	@[ -z "$(and $(WITH_PGO),$(OTHER_SYSTEM))" ] || { echo "PGO=1 needs Linux. Run make dist without it" >&2; exit 1; }
-	@echo "make dist compiles an optimised program$(if $(WITH_PGO), twice): about $(if $(WITH_PGO),40,15) minutes on two slow cores, the first time. To try your application sooner: make try APP=FOLDER"
+	@echo "make dist compiles an optimised binary$(if $(WITH_PGO), twice): about $(if $(WITH_PGO),40,15) minutes on two slow cores, the first time. To try your application sooner: make try APP=FOLDER"
 
 CROSS := target/systems/programs
 # The first program for this machine, of those that deploy/cross/programs.py has written into the folder $(1).
@@ -322,7 +322,7 @@ dist-all: cross-programs $(CLIENT_BUILT) ## Packs the node for Linux, macOS and 
 
 IS_FOR_ALL = $(filter 1,$(ALL_SYSTEMS))
 PUBLISHED := target/release-programs
-release-programs: web $(JS_INSTALLED) $(WORKERS_INSTALLED) $(COMPARE_INSTALLED) ## Builds only the programs of make release. That of this machine gets profile-guided optimisation.
+release-programs: web $(JS_INSTALLED) $(WORKERS_INSTALLED) $(COMPARE_INSTALLED) ## Builds only the binaries for make release. This machine's binary gets profile-guided optimisation.
 	@$(QUICK_BUILD) --bin bench
 	@rm -rf $(PUBLISHED); $(EMBED_WEB); \
 		deploy/cross/programs.py $(PUBLISHED) --bench target/quick/bench $(if $(IS_FOR_ALL),,--targets $$(uname -m)-unknown-linux-gnu)
@@ -342,7 +342,7 @@ conda = command -v $(1) > /dev/null || ! command -v micromamba > /dev/null || \
 	micromamba create --quiet --yes --prefix $(CURDIR)/target/$(3) --channel conda-forge $(2)
 
 audit: export PATH := $(PATH):$(CURDIR)/target/cargo-audit/bin:$(CURDIR)/target/pip-audit/bin
-audit: ## Checks the dependencies for known advisories, and fails if it cannot. Only some: ONLY="rust npm python"
+audit: ## Checks the dependencies for known advisories, and fails if it cannot. To check only some: ONLY="rust npm python"
 	@$(call conda,cargo-audit,cargo-audit,cargo-audit)
 	@command -v pip-audit > /dev/null || { python3 -m venv target/pip-audit && \
 		target/pip-audit/bin/pip install --quiet --disable-pip-version-check 'pip-audit>=2.10,<3'; }
@@ -369,7 +369,7 @@ cross-types: ## Checks the types for macOS and Linux on Arm. Needs Rust's standa
 	cargo check --locked --workspace --all-targets --keep-going \
 		$(foreach system,$(SYSTEMS),--target $(system) $(C_LIBRARIES:%=--config 'target.$(system).%.rustc-cfg=[]'))
 
-windows-check: tools ## Checks the types of the node's library and program for Windows. Installs Rust's library with micromamba or rustup.
+windows-check: tools ## Checks the types of the node's library and binary for Windows. Installs Rust's library with micromamba or rustup.
 	cluster-tests/runner/windows_types.sh $(C_LIBRARIES)
 
 # The packages that `make long-systems` tests. Only the targets in OPTIMISED get an optimised build.
@@ -447,13 +447,13 @@ BUILD_PROGRAMS = $(REFUSE_SPACE)mkdir -p target; \
 	$(SHARED) full_cargo build --locked --workspace --bins --examples --test stories --message-format=json-render-diagnostics > $(PROGRAMS).json; \
 	$(call link_programs,$(PROGRAMS).json,$(PROGRAMS))
 
-programs: tools web ## Builds the programs that the suites of make test-all run.
+programs: tools web ## Builds the binaries that the suites of make test-all run.
 	@$(BUILD_PROGRAMS)
 
 # The packages of `make part-test`.
 NODE_ALONE := --package flotilla --package flotilla-macros --features flotilla/planted-bugs
 
-released-binaries: ## Builds the program of the last release for the tests.
+released-binaries: ## Builds the binary of the last release for the tests.
 	@cluster-tests/released/binary.sh --or-skip $(LAST_RELEASE)
 
 released-build: programs
@@ -507,20 +507,20 @@ fuzz-build: tools
 GROWTH = { command -v ss > /dev/null || $(call debian,iproute2); } && \
 	python3 cluster-tests/compare/growth.py --flotilla $(FLOTILLA) $(GROWTH_ARGS)
 
-bench-storm: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What other clients notice when those of a dead node come back. STORM_ARGS="--clients 54000 --setups plain"
+bench-storm: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Measures the effect on other clients when a dead node's clients reconnect. STORM_ARGS="--clients 54000 --setups plain"
 	@hash openssl redis-server 2> /dev/null || $(call debian,openssl redis-server)
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/storms/benchmark.mjs $(STORM_ARGS)
 
 bench-scale: build $(JS_INSTALLED) $(WORKERS_INSTALLED) $(WORKERS_PY_INSTALLED) ## Memory, and the cost of each call, with 100,000 and a million sockets. SCALE_ARGS="--sizes 10000,100000 --setups plain"
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/scale/benchmark.mjs $(SCALE_ARGS)
 
-bench-changes: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What other clients notice of a change for a million sockets, and for 30,000 clients. CHANGES_ARGS="--sockets 100000"
+bench-changes: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Measures the effect on other clients of a change to a million sockets, and to 30,000 clients. CHANGES_ARGS="--sockets 100000"
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/scale/changes-benchmark.mjs $(CHANGES_ARGS)
 
-bench-window: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What clients notice of a full recovery window of 256 MiB. WINDOW_ARGS="--bytes 2000"
+bench-window: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Measures the effect on clients of a full recovery window of 256 MiB. WINDOW_ARGS="--bytes 2000"
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/scale/window-benchmark.mjs $(WINDOW_ARGS)
 
-bench-ends: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## What other clients notice when 30,000 connections end at once. ENDS_ARGS="--clients 3000"
+bench-ends: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Measures the effect on other clients when 30,000 connections close together. ENDS_ARGS="--clients 3000"
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/storms/ends-benchmark.mjs $(ENDS_ARGS)
 
 bench-presence: build $(JS_INSTALLED) ## What presence adds to connects and joins, and what 100,000 members cost the leader.

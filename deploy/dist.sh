@@ -11,7 +11,7 @@ umask 022
 root=$(cd "$(dirname "$0")/.." && pwd)
 program=${1:-$root/target/release/flotilla}
 dist=${2:-$root/target/dist}
-[ -x "$program" ] || { echo "there is no program $program: run make build" >&2; exit 1; }
+[ -x "$program" ] || { echo "there is no binary at $program: run make build" >&2; exit 1; }
 command -v python3 > /dev/null || { echo "packing needs Python 3: apt-get install python3" >&2; exit 1; }
 
 mkdir -p "$dist"
@@ -133,7 +133,7 @@ if [ -z "${SYSTEM_ONLY:-}" ]; then
         # The package is compiled already, and tests may be reading it.
         packed+=("$(npm pack --silent --ignore-scripts "$root/workers/client")")
     else
-        echo "the package for pages is left out. It needs npm, and make dist compiles it" >&2
+        echo "the client package is left out. It needs npm, and make dist compiles it" >&2
     fi
 
     if python3 -m pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$work/wheel" "$root/workers/python"; then
@@ -147,15 +147,15 @@ fi
 du -h "${packed[@]/#/$dist/}"
 
 if [ -n "${CROSS_PROGRAMS:-}" ] && [ -z "${SYSTEM_ONLY:-}${OWN_SYSTEM:-}" ]; then
-    printf '\nCopy the packages into your project. On each system, either command installs the program that fits:\n\n'
+    printf '\nCopy the packages into your project. On each system, either command installs the matching binary:\n\n'
     # The shells of Windows do not expand a pattern.
     echo npm install --save-optional ./flotilla-node-*"$version".tgz
     echo pip install --no-index --find-links . "flotilla-node==$version"
 elif [ -z "${SYSTEM_ONLY:-}" ]; then
-    printf '\nIn the folder of a Node.js project:\n  cp %q/*-%s.tgz .\n' "$dist" "$version"
+    printf '\nIn the directory of a Node.js project:\n  cp %q/*-%s.tgz .\n' "$dist" "$version"
     echo "  npm install ./flotilla-socket.io-$version.tgz"
     echo "  npm install --save-optional ./flotilla-node-*$version.tgz"
-    printf '\nIn the folder of a Python project:\n  cp %q/*-%s-*.whl .\n' "$dist" "$version"
+    printf '\nIn the directory of a Python project:\n  cp %q/*-%s-*.whl .\n' "$dist" "$version"
     echo "  pip install --upgrade --no-index --find-links . flotilla-node"
     echo "  pip install './flotilla_worker-$version-py3-none-any.whl[socketio]'"
     if [ "$own_system" = Linux ]; then printf '\nFor docs/operations/deploying-with-systemd.md, also:\n  cp %q/flotilla_%s*.deb .\n' "$dist" "$version"; fi

@@ -57,10 +57,10 @@ def run(*command: str | Path, cwd: Path | None = None, is_quiet: bool = False) -
 
 def find_project() -> Path:
     if not (name := os.environ.get("APP")):
-        sys.exit("name your project's folder: make try APP=../my-app")
+        sys.exit("name your project's directory: make try APP=../my-app")
     project = Path(name).expanduser().resolve()
     if not project.is_dir():
-        sys.exit(f"{project} is no folder. Give APP your project's folder, absolute or relative to {Path.cwd()}")
+        sys.exit(f"{project} is not a directory. Set APP to your project's directory, absolute or relative to {Path.cwd()}")
     return project
 
 
@@ -82,7 +82,7 @@ def find_backend(project: Path) -> str:
 def find_python(project: Path) -> Path:
     if named := os.environ.get("APP_PYTHON"):
         if not (found := shutil.which(Path(named).expanduser())):
-            sys.exit(f"APP_PYTHON is {named!r}, which is no program. Name the interpreter of your application")
+            sys.exit(f"APP_PYTHON is {named!r}, which is not executable. Name the interpreter of your application")
         return Path(found).absolute()
     for folder in (project / ".venv", project / "venv", os.environ.get("VIRTUAL_ENV")):
         if folder and (python := Path(folder, "bin/python")).exists():
@@ -99,7 +99,7 @@ def prepare_build(program: Path, work: Path, version_suffix: str) -> pack_node.B
     run("install", "-s", program, work / REAL_PROGRAM)
     (work / "flotilla").write_text(WRAPPER)
     shutil.copy(ROOT / "LICENSE", work)
-    (work / "THIRD-PARTY-NOTICES").write_text("Do not pass this package on. Those of make dist have the notices.\n")
+    (work / "THIRD-PARTY-NOTICES").write_text("Do not redistribute this package. The packages from make dist include the notices.\n")
     version = run(program, "--version").split()[-1] + version_suffix
     system = "macOS" if platform.system() == "Darwin" else "Linux"
     return pack_node.Build(work, version, platform.machine(), system=system, helper=REAL_PROGRAM, compression=1)

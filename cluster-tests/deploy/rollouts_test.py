@@ -300,7 +300,7 @@ class Rollouts(unittest.TestCase):
     def test_trusted_network_without_a_secret_is_upgraded_and_rolled_back(self):
         self.install_last_release({}, has_secret=False)
         self.wait_for_version(LAST_RELEASE)
-        self.assertIn("each pod can join", self.upgrade({"settings": {"cluster": {"allow_plain": True}}}, KEEP_ROLLBACK))
+        self.assertIn("any pod can join", self.upgrade({"settings": {"cluster": {"allow_plain": True}}}, KEEP_ROLLBACK))
         self.wait_for_version(VERSION)
         self.assertEqual(self.variable("CLUSTER__SECRET"), None)
         with self.assertRaisesRegex(HelmError, "the nodes have no secret"):
@@ -404,7 +404,7 @@ class Rollouts(unittest.TestCase):
         self.assertEqual(len(self.roles()), 5)
         self.roll_out({"replicas": 3})
         self.assertEqual({name for name, votes in self.roles().items() if votes}, {"flotilla-0", "flotilla-1", "flotilla-2"})
-        with self.assertRaisesRegex(HelmError, "could end the quorum"):
+        with self.assertRaisesRegex(HelmError, "could break the quorum"):
             self.upgrade({"replicas": 1})
 
     def test_secret_made_by_hand_stays_in_use(self):

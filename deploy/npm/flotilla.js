@@ -37,7 +37,7 @@ function findProgram() {
   const isStatic = !glibc && platforms.includes(`${machine}-musl`);
   const platform = isStatic ? `${machine}-musl` : machine;
   const name = `${launcher.name}-${platform}`;
-  const noGlibc = `the program needs glibc, and this system has another C library, as Alpine does. ${OTHER_WAYS}`;
+  const noGlibc = `the flotilla binary needs glibc, and this system has another C library, as Alpine does. ${OTHER_WAYS}`;
 
   let manifest;
   try {
@@ -45,11 +45,11 @@ function findProgram() {
   } catch {
     if (!platforms.includes(platform)) {
       const advice = IS_WINDOWS ? "Run the node in WSL 2 or in a container." : OTHER_WAYS;
-      fail(`${launcher.name} has no program for ${platform}, only for ${platforms.join(" and ")}. ${advice}`);
+      fail(`${launcher.name} has no binary for ${platform}, only for ${platforms.join(" and ")}. ${advice}`);
     }
     if (process.platform === "linux" && !glibc && !isStatic) fail(noGlibc);
     fail(
-      `the package ${name} ${launcher.version} with the program is not installed. Install it beside ${launcher.name}. ` +
+      `the package ${name} ${launcher.version} with the binary is not installed. Install it alongside ${launcher.name}. ` +
         "npm leaves it out with --omit=optional, and if package-lock.json or node_modules is from another platform.",
     );
   }
@@ -60,7 +60,7 @@ function findProgram() {
   }
   if (minimumGlibc && !glibc) fail(noGlibc);
   if (minimumGlibc && Number(glibc?.split(".")[1]) < Number(minimumGlibc.split(".")[1])) {
-    fail(`the program needs glibc ${minimumGlibc} or newer, and this system has ${glibc}. ${OTHER_WAYS}`);
+    fail(`the flotilla binary needs glibc ${minimumGlibc} or newer, and this system has ${glibc}. ${OTHER_WAYS}`);
   }
   return join(dirname(manifest), IS_WINDOWS ? "flotilla.exe" : "flotilla");
 }

@@ -253,9 +253,9 @@ describe("the demo", () => {
       await receivesTicks(page);
       const own = await nodeOf(page, "own");
       const { pid, admin } = demo.nodes().find(({ id }) => id === own);
-      demo.output = demo.output.replaceAll("was started again", "came back");
+      demo.output = demo.output.replaceAll("was restarted", "came back");
       demo.signal(own, signal);
-      const [, newPid] = await demo.printed(new RegExp(`${own} was started again.*kill -9 (\\d+)`));
+      const [, newPid] = await demo.printed(new RegExp(`${own} was restarted.*kill -9 (\\d+)`));
       assert.notEqual(Number(newPid), pid);
       assert.equal(demo.nodes().find(({ id }) => id === own).pid, Number(newPid));
       await until(`${own} to be ready`, () => fetch(`${admin}/readyz`).then(({ ok }) => ok, () => false));
@@ -316,7 +316,7 @@ describe("the demo", () => {
 
   test("without the client of npm the cluster runs, and runner and page say what is missing", async (t) => {
     const demo = await startDemo(t, "--slow-build");
-    assert.match(demo.output, /The page lacks the Socket.IO client[^]*Install npm/);
+    assert.match(demo.output, /The demo page's Socket.IO client .* missing[^]*Install npm/);
     assert.match(demo.output, /not optimised.*make cluster PROFILE=release/);
     const page = await (await open(t)).newPage();
     await page.goto(demo.nodes()[0].url);

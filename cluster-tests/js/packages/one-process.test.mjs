@@ -97,7 +97,7 @@ test("an application for one process loses no saved data", { skip: obstacle() },
     ${onAll("ssh root@$N touch /run/flotilla-app.supervised")}`);
   assert.match(
     await runFailing(shell, `${INSTALL.trim()} --wait 10`),
-    /no worker after.*--data for data, or --scratch/,
+    /not connected as a worker after.*--data for data, or --scratch/,
   );
   assert.match(await runLoop(shell, `${NAME_FOLDERS}\n${INSTALL}`), /copied app\/db to/);
   assert.equal(await onHome("ls /var/lib/flotilla-app/logs /opt/flotilla/current/app/db | grep -v :"), "\nstarts\n");
@@ -108,7 +108,7 @@ test("an application for one process loses no saved data", { skip: obstacle() },
 
   await t.test("a release that keeps exiting fails long before --wait, and the old one serves again", async () => {
     await paste("cp -R flotilla broken; echo 'exit 1' > broken/start");
-    assert.match(await runFailing(shell, "bash broken/deploy --app-only --wait 99999"), /went back to the last good/);
+    assert.match(await runFailing(shell, "bash broken/deploy --app-only --wait 99999"), /rolled back to the last good/);
     await assertSaved();
   });
 

@@ -177,12 +177,12 @@ describe(
             /ping_intervall: unknown key/,
           );
           await assertRefused(shell, `sed -i '1i compatibility = "0.1.9"' settings.toml`, /compatibility: was removed/);
-          await assertRefused(shell, "openssl genrsa -out privkey.pem 2048", /HAProxy refuses/);
+          await assertRefused(shell, "openssl genrsa -out privkey.pem 2048", /HAProxy rejects/);
           await assertRefused(shell, "rm start", /lacks start/);
           await assertRefused(shell, "sed -i 's/$/\\r/' start", /start has a carriage return/);
           await assertRefused(shell, "true", /choose either/, "--app-only --rollback");
           await assertRefused(shell, "true", /choose either/, "--keep-app --rollback");
-          await assertRefused(shell, "echo > fullchain.pem", /no certificate for/, "--certificate-only");
+          await assertRefused(shell, "echo > fullchain.pem", /not a certificate for/, "--certificate-only");
           await assertRefused(shell, "sed -i s/^FLOTILLA_KEY=/\\&0/ app.env", /FLOTILLA_KEY in app\.env/, "--app-only");
           const others = "sed -i s/TOKEN=/TOKEN=0/ secrets.env && sed -i s,/var/lib/flotilla,/srv/data, cluster.toml";
           await assertRefused(
@@ -219,7 +219,7 @@ describe(
       await t.test("the loop stops at a machine whose application does not start", async () => {
         await paste("echo 'exec node app.js' > flotilla/start");
         const output = await runFailing(shell, DEPLOY.replace("--app-only", "--app-only --wait 3"));
-        assert.match(output, /application is no worker/);
+        assert.match(output, /application has not connected as a worker/);
         assert.deepEqual(output.match(/restarting .*/g), ["restarting the application on 10.0.0.1"]);
         await paste(`${ADD_NODE_APP}scp -r flotilla root@10.0.0.1:; ssh root@10.0.0.1 flotilla/install --app-only`);
       });

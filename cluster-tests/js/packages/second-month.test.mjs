@@ -131,7 +131,7 @@ test("docs/operations/deploying-with-systemd.md works as printed", { skip: obsta
     const before = await installedApps();
     await paste(`cp -R flotilla broken; echo 'exit 1' > broken/start; echo BROKEN=1 >> broken/app.env
       sed -i s/PORT=3000/PORT=1/ broken/flotilla-app.service`);
-    assert.match(await runFailing(shell, "bash broken/deploy --app-only --wait 5"), /went back/);
+    assert.match(await runFailing(shell, "bash broken/deploy --app-only --wait 5"), /rolled back/);
     assert.equal(await installedApps(), before);
     await eventually("ssh root@10.0.0.1 flotilla status", /WORKER.*\n(\S+ +10\.0\.0\.\d +alive .*\n){3}/);
     assert.deepEqual((await report()).gaps, []);
@@ -160,7 +160,7 @@ test("docs/operations/deploying-with-systemd.md works as printed", { skip: obsta
     assert.doesNotMatch(await runLoop(shell, "bash linked/deploy 10.0.0.1 --app-only", ready(1)), /warning/);
     await paste("ssh root@10.0.0.1 test -L /opt/flotilla/current/app/node_modules/.bin/chat");
     const byScp = "scp -r linked root@10.0.0.2: && ssh root@10.0.0.2 linked/install --app-only";
-    assert.match(await runLoop(shell, byScp, ready(1)), /warning: .*in place of links/);
+    assert.match(await runLoop(shell, byScp, ready(1)), /warning: .*instead of symbolic links/);
     await paste(`cp -R flotilla fourth; sed -i "/^nodes=/s/)/ '10.0.0.4')/" fourth/{deploy,install}`);
     assert.match(await runFailing(shell, "bash fourth/deploy 10.0.0.4 --keep-app"), /run different releases/);
     await paste("ssh root@10.0.0.4 test ! -e /etc/flotilla");

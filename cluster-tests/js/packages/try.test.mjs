@@ -66,7 +66,7 @@ test("a version that the project has pinned is not raised", (t) => {
 test("each mistake names its fix", (t) => {
   for (const [env, fix] of [
     [{ APP: "" }, /make try APP=/],
-    [{ APP: join(newProject(t), "typo") }, /is no folder/],
+    [{ APP: join(newProject(t), "typo") }, /is not a directory/],
     [{ APP: newProject(t, "package.json", "main.py") }, /BACKEND=node/],
     [{ APP: newProject(t), BACKEND: "go" }, /node or python/],
     [{ APP: newProject(t, "main.py") }, /APP_PYTHON=/],

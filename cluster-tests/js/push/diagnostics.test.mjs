@@ -120,9 +120,9 @@ test("on three nodes with push", async (t) => {
     await prints(watching, /"disconnect".*"why"/);
     await first.until("the offline socket", async () => (await ok(first, "rooms", { namespace: "/kept" })).rooms.some(({ offline }) => offline));
     await explains(note(to, 1), "9", /gets the emit if it recovers/);
-    await explains({ ...note(to, 1), volatile: true }, "9", /recovery replays no volatile/);
+    await explains({ ...note(to, 1), volatile: true }, "9", /recovery does not replay volatile/);
     await call(first, "emit", { ...note(to, "volatile"), volatile: true });
-    await prints(watching, /"kind":"emit".*recovery replays no volatile/);
+    await prints(watching, /"kind":"emit".*recovery does not replay volatile/);
     await ok(first, "emit", note(to, "missed"));
     page.connect();
     for (const kind of ["connect", "event", "ack", "emit", "deliver", "recover", "replay"]) await prints(watching, RegExp(`"kind":"${kind}"`));

@@ -50,7 +50,7 @@ describe("rebalancing", { concurrency: true }, () => {
     for (const client of clients) client.off("disconnect");
     await emitting;
     assert.deepEqual([text.code, json.code], [0, 0], text.output);
-    assert.match(text.output, /n1=4 n2=4 .*\nThe connections are even/);
+    assert.match(text.output, /n1=4 n2=4 .*\nThe connections are evenly distributed/);
     assert.equal(JSON.parse(json.output.trim().split("\n").at(-1)).state, "even");
     assert.deepEqual(await heardBy(leader, clients), clients.map(() => [1, 2, 3, 4]));
     assert.equal(clients.filter(({ recovered }) => recovered).length, 4);

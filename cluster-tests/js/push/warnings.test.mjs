@@ -125,6 +125,6 @@ test("a node logs doubtful settings, the logins of admins, and tokens without a 
   }
   open(t, `${node.url}/admin`, { username: "admin", password });
   await logged(/an admin has logged in.*127\.0\.0\.1/);
-  assert.equal((await logged(/WARN.*admin is refused.*127\.0\.0\.1/g)).length, 1);
+  assert.equal((await logged(/WARN.*admin login rejected.*127\.0\.0\.1/g)).length, 1);
   assert.equal((await logged(/WARN.*lacks the claim/g)).length, 1);
 });

@@ -126,7 +126,7 @@ describe("the status page", () => {
       await page.goto(urlOf(own));
       await shows(page.locator("#totals"), /Sockets\s+1\b/);
       await worker.stop("SIGKILL");
-      await shows(page.locator("#findings"), /crashed or lost its link.*look for the error in the worker's log/s);
+      await shows(page.locator("#findings"), /crashed or lost its connection.*look for the error in the worker's log/s);
       await shows(page.locator("#totals"), /Workers\s+0$/);
       await shows(page.locator("#changes"), /The worker .* has disconnected/);
 

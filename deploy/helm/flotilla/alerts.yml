@@ -4,8 +4,8 @@
 # every cluster that has answered within the last day. The job `flotilla` is expected even if it has never answered: if
 # yours has another name, change it in the first two rules.
 #
-# A faulty node's own metrics can be frozen, so several rules read those of the leader. A replaced leader may still report
-# to lead. The rules recognise it by its term, which is below the median. They repeat this condition, because recording rules
+# A faulty node's own metrics can be frozen, so several rules read those of the leader. A replaced leader may still claim
+# to be the leader. The rules recognise it by its term, which is below the median. They repeat this condition, because recording rules
 # would collide if several releases of the chart share one Prometheus.
 groups:
   - name: flotilla
@@ -44,7 +44,7 @@ groups:
         for: 3m
         labels: { severity: page }
         annotations:
-          summary: "voters that are down: {{ $value }}. Start them, because further failures can cost the quorum"
+          summary: "voters that are down: {{ $value }}. Start them, because the cluster can lose its quorum if more fail"
           runbook: docs/operations/runbook.md#flotillavoterdown
       - alert: FlotillaNodeExcluded
         # Counts the nodes that answer, because the cluster forgets a silent learner. FlotillaVoterDown covers the voters.
@@ -57,7 +57,7 @@ groups:
         for: 3m
         labels: { severity: page }
         annotations:
-          summary: "nodes that run, but are no live members: {{ $value }}. Check their disks and their links to the leader"
+          summary: "nodes that are running but are not live cluster members: {{ $value }}. Check their disks and their connections to the leader"
           runbook: docs/operations/runbook.md#flotillanodeexcluded
       - alert: FlotillaOutOfService
         # Without a leader, the surviving nodes can be out of service too. They are not the cause, and FlotillaNoLeader fires.
@@ -94,14 +94,14 @@ groups:
         for: 30s
         labels: { severity: page }
         annotations:
-          summary: "no leader, or more than one node reports to lead. Joins, logins and replicated emits fail"
+          summary: "the cluster has no leader, or more than one node claims to be the leader. Joins, connection attempts and replicated emits fail"
           runbook: docs/operations/runbook.md#flotillanoleader
       - alert: FlotillaChangesRefused
         expr: rate(flotilla_raft_changes_refused_total[5m]) > 0
         for: 2m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} refuses changes: no quorum, or too much load"
+          summary: "{{ $labels.instance }} rejects changes because the cluster has no quorum or is overloaded"
           runbook: docs/operations/runbook.md#flotillachangesrefused
       - alert: FlotillaNoWorkers
         expr: |
@@ -110,14 +110,14 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "no worker is connected to any node. New clients are refused, and events wait"
+          summary: "no worker is connected to any node. New clients are rejected, and client events are waiting"
           runbook: docs/operations/runbook.md#flotillanoworkers
       - alert: FlotillaNoTokenKeys
         expr: flotilla_jwks_failing == 1 and flotilla_jwks_keys == 0
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} cannot load auth.jwks, and admits no token of the provider"
+          summary: "{{ $labels.instance }} cannot load auth.jwks, so it rejects all tokens from the identity provider"
           runbook: docs/operations/runbook.md#flotillanotokenkeys
       - alert: FlotillaWebhookFails
         expr: |
@@ -127,7 +127,7 @@ groups:
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: "the backend fails at {{ $value | humanizePercentage }} of the events of clients. These get no ack"
+          summary: "the webhook fails for {{ $value | humanizePercentage }} of client events. Those events get no ack"
           runbook: docs/operations/runbook.md#flotillawebhookfails
       - alert: FlotillaHandlersFail
         # One client must not page.
@@ -135,7 +135,7 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "handlers fail at 20 % or more of {{ if and $labels.event (ne $labels.event \"other\") }}the event {{ $labels.event }}{{ else }}an event that flotilla status names{{ end }}"
+          summary: "handlers fail in 20 % or more of their calls for {{ if and $labels.event (ne $labels.event \"other\") }}the event {{ $labels.event }}{{ else }}an event that flotilla status names{{ end }}"
           runbook: docs/operations/runbook.md#flotillahandlersfail
       - alert: FlotillaAcksStopped
         expr: sum by (cluster, namespace, job, event) (flotilla_event_clients_stalled) >= 3
@@ -148,14 +148,14 @@ groups:
         expr: sum by (cluster, namespace, job) (increase(flotilla_workers_lost_total[10m])) >= 3
         labels: { severity: page }
         annotations:
-          summary: "workers have crashed or lost their link {{ $value | printf \"%.0f\" }} times in 10 minutes"
+          summary: "workers have crashed or lost their connection {{ $value | printf \"%.0f\" }} times in 10 minutes"
           runbook: docs/operations/runbook.md#flotillaworkerscrash
       - alert: FlotillaCertificateExpires
         expr: flotilla_certificate_expiry_timestamp_seconds - time() < 86400
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.setting }} of {{ $labels.instance }} expires within a day, or has expired"
+          summary: "the certificate in {{ $labels.setting }} on {{ $labels.instance }} expires within a day, or has expired"
           runbook: docs/operations/runbook.md#flotillacertificateexpires
       # Needs action within a day.
       - alert: FlotillaCertificateExpiresSoon
@@ -163,7 +163,7 @@ groups:
         for: 1m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.setting }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          summary: "the certificate in {{ $labels.setting }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           runbook: docs/operations/runbook.md#flotillacertificateexpiressoon
       - alert: FlotillaNodesMissing
         # A cluster forgets a silent learner after ten minutes, so the nodes are also compared with those of the last hour.
@@ -215,7 +215,7 @@ groups:
           )[10m:15s]) > 16
         labels: { severity: ticket }
         annotations:
-          summary: "a member takes 200 ms or more to store log entries. Its disk or its link to the leader is slow"
+          summary: "a member takes 200 ms or more to store log entries. Its disk or its connection to the leader is slow"
           runbook: docs/operations/runbook.md#flotillamemberlags
       - alert: FlotillaMemberFlaps
         # Restarts and scaling also change the number of members that are down.
@@ -240,7 +240,7 @@ groups:
         for: 2m
         labels: { severity: ticket }
         annotations:
-          summary: "the clock of {{ or $labels.instance \"a member\" }} is {{ $value | humanizeDuration }} from the cluster's time"
+          summary: "the clock of {{ or $labels.instance \"a member\" }} differs from the cluster's time by {{ $value | humanizeDuration }}"
           runbook: docs/operations/runbook.md#flotillaclockwrong
       - alert: FlotillaSnapshotDamaged
         # `increase` misses what a node has counted before its first scrape.
@@ -255,7 +255,7 @@ groups:
         expr: flotilla_raft_torn_writes_total > 0 unless time() - process_start_time_seconds > 3600
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} has dropped a half-written record at its start. Its machine has crashed or lost power"
+          summary: "{{ $labels.instance }} has dropped a half-written record at startup. Its machine has crashed or lost power"
           runbook: docs/operations/runbook.md#flotillatornwrite
       - alert: FlotillaRecoveryWindowShort
         expr: min by (cluster, namespace, job) (flotilla_recovery_window_coverage_ratio) < 0.95
@@ -282,14 +282,14 @@ groups:
         for: 3m
         labels: { severity: ticket }
         annotations:
-          summary: "the backend is {{ $value | humanizeDuration }} behind the events of presence. Its list of users is old"
+          summary: "presence events reach the backend {{ $value | humanizeDuration }} late, so its list of online users is outdated"
           runbook: docs/operations/runbook.md#flotillapresencebacklog
       - alert: FlotillaLoginsRefused
         expr: sum by (cluster, namespace, job) (flotilla_logins_failing) > 0
         for: 1m
         labels: { severity: ticket }
         annotations:
-          summary: "logins used to succeed, but nearly all are now refused. flotilla watch --all --event connect shows why"
+          summary: "connection attempts used to succeed, but nearly all are now rejected. flotilla watch --all --event connect shows why"
           runbook: docs/operations/runbook.md#flotillaloginsrefused
       - alert: FlotillaConnectionHandlersFail
         expr: sum by (cluster, namespace, job) (flotilla_connection_handlers_failing) > 0
@@ -339,7 +339,7 @@ groups:
           unless flotilla_event_wait_seconds{cause="handlers"} <= ignoring (cause) group_left () flotilla_event_expected_wait_seconds
         labels: { severity: ticket }
         annotations:
-          summary: "events of clients at {{ $labels.instance }} wait {{ $value | humanizeDuration }} for {{ $labels.cause }}. flotilla status names the worker or node"
+          summary: "client events at {{ $labels.instance }} wait {{ $value | humanizeDuration }} for {{ $labels.cause }}. flotilla status names the worker or node"
           runbook: docs/operations/runbook.md#flotillaeventswait
       - alert: FlotillaWorkerOverloaded
         expr: flotilla_workers_overloaded > 0
@@ -355,21 +355,21 @@ groups:
         for: 2m
         labels: { severity: ticket }
         annotations:
-          summary: "the application is for one process, but {{ $value }} workers run, each with its own data"
+          summary: "the application must run as a single process, but {{ $value }} workers are running, each with its own data"
           runbook: docs/operations/runbook.md#flotillasecondworker
       - alert: FlotillaWebhookBacklog
         expr: flotilla_webhook_queue_age_seconds >= 10
         for: 2m
         labels: { severity: ticket }
         annotations:
-          summary: "events of clients have waited {{ $value | humanizeDuration }} at {{ $labels.instance }} for the webhook"
+          summary: "client events have waited {{ $value | humanizeDuration }} at {{ $labels.instance }} for the webhook"
           runbook: docs/operations/runbook.md#flotillawebhookbacklog
       - alert: FlotillaTokenKeysOld
         expr: flotilla_jwks_failing == 1 and flotilla_jwks_keys > 0
         for: 15m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} cannot load auth.jwks, and uses the keys that it had"
+          summary: "{{ $labels.instance }} cannot load auth.jwks, and still uses the keys that it loaded earlier"
           runbook: docs/operations/runbook.md#flotillatokenkeysold
       - alert: FlotillaDiskFillsUp
         expr: flotilla_disk_free_bytes and flotilla_disk_low == 1
@@ -395,20 +395,20 @@ groups:
             <= on (cluster, namespace, job) group_left () 3 + sum by (cluster, namespace, job) (changes(process_start_time_seconds[20m]))
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} saw {{ $value | printf \"%.0f\" }} changes of leader in 15 minutes"
+          summary: "{{ $labels.instance }} saw {{ $value | printf \"%.0f\" }} leader changes in 15 minutes"
           runbook: docs/operations/runbook.md#flotillaleaderchanges
       - alert: FlotillaRelaysFail
         expr: rate(flotilla_relay_failures_total{reason="unreachable"}[5m]) > 0
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "a node does not answer requests that {{ $labels.instance }} relays. Its clients connect again"
+          summary: "a node does not answer requests that {{ $labels.instance }} relays. The affected clients reconnect"
           runbook: docs/operations/runbook.md#flotillarelaysfail
       - alert: FlotillaTooManyClients
         expr: increase(flotilla_client_streams_refused_total[5m]) > 0
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} has no open files left for new clients"
+          summary: "{{ $labels.instance }} has no file descriptors left for new clients"
           runbook: docs/operations/runbook.md#flotillatoomanyclients
       - alert: FlotillaSlowConsumers
         expr: rate(flotilla_connections_closed_total{reason="slow_consumer"}[5m]) > 0

@@ -1,16 +1,16 @@
 # Values of the chart. docs/operations/docker-and-kubernetes.md says how to install it.
 
-# The names of all objects begin with the name of the release, which suits a chart that is installed alone. In a parent
-# chart, set one of these two before the first installation. An installed cluster cannot be renamed.
-# The names begin with RELEASE-nameOverride.
+# By default, all object names begin with the release name, which suits a chart that is installed alone. In a parent
+# chart, set one of the next two values before the first installation. An installed cluster cannot be renamed.
+# If set, object names begin with RELEASE-nameOverride.
 nameOverride: ""
-# The names begin with this.
+# If set, object names begin with this value.
 fullnameOverride: ""
 
 image:
   # The name of your own image, such as registry.example.com/flotilla.
   repository: flotilla
-  # By default the version of the chart.
+  # Defaults to the chart's version.
   tag: ""
   pullPolicy: IfNotPresent
 # For the nodes and the workers: [{name: registry}]
@@ -24,8 +24,8 @@ voters: 3
 # The content of your project's settings file: --set-file settingsFile=flotilla/settings.toml
 settingsFile: ""
 
-# Settings of docs/reference/configuration.md, nested or with dots in their keys. They override settingsFile, but the two defaults
-# below do not. The chart itself sets node.name and the addresses.
+# Node settings (docs/reference/configuration.md), nested or with dotted keys. They override settingsFile, except for the two
+# defaults below. The chart itself sets node.name and the addresses.
 # It writes secret settings, such as session.secrets, into a Secret.
 # Put identifiers such as auth.audience in quotes: Helm rounds long numbers, and reads 0123 as an octal number.
 #   apps: push      for a backend that uses HTTP
@@ -34,28 +34,29 @@ settingsFile: ""
 #   webhook: {url: "http://shop/flotilla"}              the chart generates its secret
 #   cluster: {rebalance_after: 1m}                      moves clients to new and restarted pods: docs/operations/cluster-management.md#rebalancing
 settings:
-  # Until all load balancers know that the node is stopping.
+  # Gives all load balancers time to notice that the node is stopping.
   drain_delay: 5s
   log.format: json
 
-# Arguments of the program.
+# Command-line arguments for the node binary.
 args: []
 
-# More than drain_delay and drain_timeout together.
+# Must exceed the sum of drain_delay and drain_timeout.
 terminationGracePeriodSeconds: 45
 
 # cluster.secret and admin.token. `helm install` generates them if you give none, and `helm upgrade` keeps them.
 # A change of clusterSecret takes two upgrades: docs/operations/docker-and-kubernetes.md#change-a-secret
 clusterSecret: ""
 adminToken: ""
-# Or name a Secret of your own, with the keys in docs/operations/docker-and-kubernetes.md#secrets. Argo CD and `helm template` generate none.
+# Alternatively, name your own Secret, with the keys listed in docs/operations/docker-and-kubernetes.md#secrets.
+# The chart cannot generate secrets under Argo CD or `helm template`.
 existingSecret: ""
 
-# The HTTP API for backends, beside any application. `apps: push` switches it on, too.
+# Enables the HTTP API for backends, alongside any other application. `apps: push` also enables it.
 push:
   enabled: false
 
-# Your application for Node.js or Python. The nodes then run the application gateway.
+# Runs your Node.js or Python application as workers. The nodes then run the built-in `gateway` application.
 workers:
   enabled: false
   image:
@@ -63,15 +64,15 @@ workers:
     tag: ""
     pullPolicy: IfNotPresent
   replicas: 3
-  # Recreate ends the old pods before it starts new ones, as an application for one process needs.
+  # Use Recreate for a single-process application, so that the old pods stop before the new ones start.
   strategy: RollingUpdate
   command: []
   args: []
-  # The port of its own HTTP server, if it has pages. The Ingress sends all other paths there.
+  # The port of the application's own HTTP server, if it has one. The Ingress sends all paths except Socket.IO's there.
   port: null
   # With gateway.placement single, the emits of a standby reach no client. Choose `cluster` if standbys take jobs from a queue.
   standbyEmits: ""
-  # PreferSameNode links a worker to a node on its own machine, if there is one. It needs Kubernetes 1.34.
+  # PreferSameNode connects a worker to a Flotilla node on the same machine, if there is one. It needs Kubernetes 1.34.
   trafficDistribution: ""
   extraEnv: []
   extraEnvFrom: []
@@ -83,22 +84,23 @@ workers:
   # Kubernetes restarts a worker that fails this probe: {httpGet: {path: /health, port: http}}
   # It must not depend on the nodes, or their outage would restart every worker.
   livenessProbe: {}
-  # A worker is ready only after its first link to a node.
+  # If enabled, a worker's pod becomes ready only after the worker has connected to a node.
   linkProbe:
     enabled: false
     # For an image without `cat`: a command that succeeds if /run/flotilla/ready exists.
     command: []
-  # Kubernetes evicts one ready worker at a time. Leave it off if you have your own: a pod with two budgets cannot be evicted.
+  # If enabled, Kubernetes evicts only one ready worker at a time. Leave it off if you have your own PodDisruptionBudget,
+  # because a pod with two budgets cannot be evicted.
   disruptionBudget:
     enabled: false
-  # The workers run on different machines, if there are enough.
+  # If enabled, the workers run on different machines, provided that there are enough machines.
   spread:
     enabled: false
   # With `port` and RollingUpdate, a stopping pod serves requests for this long before it gets SIGTERM. 0 disables the delay.
   preStopSeconds: 5
-  # The time after SIGTERM, which must exceed FLOTILLA_WORKER_DRAIN_TIMEOUT. The chart adds preStopSeconds to it.
+  # The time that a worker gets after SIGTERM, which must exceed FLOTILLA_WORKER_DRAIN_TIMEOUT. The chart adds preStopSeconds to it.
   terminationGracePeriodSeconds: 30
-  # These two are merged over the chart's own: user 1000, without privileges.
+  # The next two values are merged over the chart's defaults: user 1000, without privileges.
   podSecurityContext: {}
   securityContext: {}
   podAnnotations: {}
@@ -109,7 +111,7 @@ workers:
   priorityClassName: ""
   serviceAccountName: ""
 
-# For a Rust program with HTTP routes of its own.
+# For a Rust application that serves its own HTTP routes.
 program:
   # The Ingress or the HTTPRoute also sends these path prefixes to the nodes: [/], or [/api, /login]
   paths: []
@@ -139,27 +141,27 @@ httpRoute:
   parentRefs: []
   hostnames: []
   annotations: {}
-  # Further fields of the rule for Socket.IO, such as timeouts, filters or sessionPersistence.
+  # Additional fields of the rule for Socket.IO, such as timeouts, filters or sessionPersistence.
   rule: {}
 
-# Further objects of the release, such as a NetworkPolicy. The chart creates them as they are written.
+# Additional objects for the release, such as a NetworkPolicy. The chart creates them as they are written.
 extraObjects: []
 
-# Secrets with tls.crt and tls.key, as cert-manager writes them. Nodes read a renewed one without a restart.
+# Secrets with tls.crt and tls.key, as cert-manager writes them. Nodes load a renewed certificate without a restart.
 tls:
-  # listen.tls: for clients, workers and push.
+  # listen.tls: for clients, workers and the HTTP API.
   clients:
     secretName: ""
-    # The chart's workers trust ca.crt of this Secret.
+    # If true, the chart's workers trust the ca.crt in this Secret.
     privateCa: false
-  # cluster.tls, in place of the cluster's secret. It also needs ca.crt.
+  # cluster.tls, which replaces the cluster secret. This Secret also needs ca.crt.
   nodes:
     secretName: ""
 
 storage:
   # Installed volumes keep their size: docs/operations/docker-and-kubernetes.md#enlarge-the-volumes
   size: 2Gi
-  # By default the storage class of the Kubernetes cluster.
+  # Defaults to the Kubernetes cluster's default storage class.
   className: ""
 
 resources:
@@ -170,7 +172,7 @@ resources:
   limits:
     memory: 2Gi
 
-# For the pods of the nodes. A variable in extraEnv replaces the chart's own of that name.
+# These values apply to the nodes' pods. An entry in extraEnv replaces the chart's environment variable of the same name.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
@@ -183,12 +185,12 @@ affinity: {}
 topologySpreadConstraints: []
 priorityClassName: ""
 serviceAccountName: ""
-# These two are merged over the chart's own: user 10001, without privileges.
+# The next two values are merged over the chart's defaults: user 10001, without privileges.
 podSecurityContext: {}
 securityContext: {}
 
-# These two need the Prometheus Operator. Give them the labels by which your Prometheus selects monitors and rules.
-# For kube-prometheus-stack, that is `release` with the name of its release.
+# serviceMonitor and prometheusRule need the Prometheus Operator. Give them the labels by which your Prometheus selects monitors and rules.
+# For kube-prometheus-stack, set the label `release` to that chart's release name.
 serviceMonitor:
   enabled: false
   # The label `job` of the metrics. Each cluster needs its own.
@@ -196,7 +198,7 @@ serviceMonitor:
   labels: {}
 prometheusRule:
   enabled: false
-  # By default those of serviceMonitor.
+  # Defaults to serviceMonitor.labels.
   labels: {}
 
 # A ConfigMap with the dashboards, for the sidecar of Grafana's chart. Enable it in only one release per Grafana.
@@ -205,5 +207,5 @@ dashboards:
   # The labels that the sidecar selects. By default {grafana_dashboard: "1"}.
   labels: {}
   annotations: {}
-  # The namespace that the sidecar watches. By default that of the release.
+  # The namespace that the sidecar watches. Defaults to the release's namespace.
   namespace: ""

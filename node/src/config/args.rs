@@ -21,7 +21,7 @@ Examples:
   A node for development, with workers, the HTTP API, tokens and the admin UI:
     flotilla dev
 
-  Three such nodes behind the same ports, to try a failure:
+  Three such nodes behind the same ports, to test node failures:
     flotilla dev --config settings.toml --nodes 3
 
   A single node with the demo page:

@@ -36,15 +36,17 @@ pub(crate) const MEMBER_FLAG: &str = "flotilla-member";
 // A doc comment would become the command's help text.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct DevFlags {
-    /// Serve the clients without workers, for a backend that only pushes. Each needs a token
+    /// Serve the clients without workers, for a backend that uses only the HTTP API. Each client
+    /// needs a token
     #[arg(id = "flotilla::no_workers", long = "no-workers")]
     no_workers: bool,
 
-    /// Check no tokens, for an application that has its own in auth.token
+    /// Do not verify tokens, for an application that sends its own credentials in auth.token
     #[arg(id = "flotilla::no_tokens", long = "no-tokens", conflicts_with = "flotilla::no_workers")]
     no_tokens: bool,
 
-    /// Run this many nodes behind the same ports, to try a failure. A killed node starts again
+    /// Run this many nodes behind the same ports, to test node failures. A killed node restarts
+    /// automatically
     #[arg(id = NODES_ID, long = "nodes", value_name = "COUNT", value_parser = node_count)]
     nodes: Option<usize>,
 

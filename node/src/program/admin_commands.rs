@@ -109,7 +109,7 @@ impl AdminClient {
     pub(super) fn of_one_node(node: &AskedNode, configure: Configure<'_>) -> Result<Self, Failure> {
         let client = Self::new(node, configure)?;
         if client.addresses.len() > 1 {
-            return Err("this command stops a node, so --admin must name only that node".into());
+            return Err("this command stops a node, so --admin must be a single address".into());
         }
         Ok(client)
     }
@@ -150,7 +150,7 @@ impl AdminClient {
                 let cause = if self.token.is_some() { "a wrong" } else { "no" };
                 Err(format!(
                     "{}. This command has {cause} token: set FLOTILLA_ADMIN__TOKEN. On a node's \
-                     machine, it is in {}, which root can read",
+                     machine, root can read the token in {}",
                     text.trim(),
                     installed::VARIABLES
                 )
@@ -213,7 +213,7 @@ fn parse_address(text: &str, default_port: u16) -> Result<String, String> {
     let text = text.trim();
     let rest = text.strip_prefix("http://").unwrap_or(text);
     if rest.contains("://") {
-        return Err(format!("--admin {text}: the admin port takes only http://"));
+        return Err(format!("--admin {text}: the admin port supports only http://"));
     }
     match rest.split('/').next().unwrap_or_default() {
         "" => Err("--admin has an empty address".to_owned()),

@@ -37,20 +37,21 @@ enum ProgramCommand {
     Rebalance(rebalance_command::RebalanceFlags),
     /// Call the HTTP API of a node: emit to clients, list them, or sign a token
     Push(push_command::PushCall),
-    /// Say how many sockets an emit would reach, and why it would miss a user. Sends nothing
+    /// Show how many sockets an emit would reach and why it would miss a user, without sending it
     Explain(explain_command::ExplainFlags),
     /// Print what happens to a user, a room, a socket or an event, on all nodes
     Watch(watch_command::WatchFlags),
-    /// Check the token of a client against the settings of a node
+    /// Check a client's token against a node's settings
     #[command(subcommand)]
     Token(token_command::TokenCommand),
-    /// Print a new key for a backend or a worker, and its hash for push.keys or gateway.keys
+    /// Generate a key for a backend or a worker, and print it with its hash for push.keys or
+    /// gateway.keys
     Key,
-    /// Print the settings that a node would have, each with its source, without secrets
+    /// Print the effective settings and the source of each one, with secrets hidden
     Settings,
-    /// Print the completions for a shell
+    /// Print a shell completion script
     Completions { shell: clap_complete::Shell },
-    /// Print the manual page
+    /// Print the man page
     Man,
 }
 
@@ -134,7 +135,7 @@ fn command_line(node: clap::Command) -> clap::Command {
         .about(about)
         .display_name(program_name())
         .mut_subcommand("dev", |dev| {
-            let help = "Where the node keeps its data and secrets [default: .flotilla]";
+            let help = "The directory for the node's data and secrets [default: .flotilla]";
             // A program may have had its own `--nodes` before this command had one.
             let is_taken = flags.iter().any(|flag| {
                 let aliases = flag.get_all_aliases().unwrap_or_default();
@@ -146,7 +147,11 @@ fn command_line(node: clap::Command) -> clap::Command {
         .mut_subcommand("settings", with_settings)
         .mut_subcommand("token", |token| token.mut_subcommand("check", with_settings))
         .mut_subcommand("status", |status| {
-            status.arg(switch("check", "Exit with 1 if there is a problem. Warnings do not count"))
+            status.arg(switch(
+                "check",
+                "Exit with code 1 if the cluster has a problem. Warnings do not affect the exit \
+                 code",
+            ))
         })
         .mut_subcommand("drain", |drain| {
             drain.arg(switch("wait", "Wait until the node has stopped"))
@@ -160,8 +165,8 @@ fn command_line(node: clap::Command) -> clap::Command {
 }
 
 fn init_command(node: &clap::Command) -> Option<clap::Command> {
-    let about =
-        "Write the settings of a new application. With --nodes, also the files for its cluster";
+    let about = "Generate the settings for an application. With --nodes, also generate the files that \
+         deploy its cluster";
     let init = <InitFlags as clap::Args>::augment_args(clap::Command::new("init"));
     // For a program with positional arguments, the word `init` may be a value.
     node.get_positionals().next().is_none().then(|| init.about(about).display_order(1))
@@ -171,7 +176,10 @@ fn init_command(node: &clap::Command) -> Option<clap::Command> {
 fn with_many_files(flag: Arg) -> Arg {
     match flag.get_help().filter(|_| flag.get_id() == "config") {
         Some(help) => {
-            let help = format!("{help}; may be repeated, and later files win key by key");
+            let help = format!(
+                "{help}; may be repeated, and a key in a later file overrides the same key in an \
+                 earlier one"
+            );
             flag.help(help).action(ArgAction::Append)
         }
         None => flag,

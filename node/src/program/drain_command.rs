@@ -55,8 +55,8 @@ fn quorum_warning(report: &ClusterReport) -> Option<String> {
     let staying = count(true, "alive") - 1 + successors;
     (running * 2 > voters && staying * 2 <= voters).then(|| {
         format!(
-            "without {node}, only {staying} of {voters} voters run, and the cluster has no quorum: \
-             joins, emits and new clients fail until another voter is back"
+            "without {node}, only {staying} of {voters} voters are running, and the cluster has \
+             no quorum: joins, emits and new clients fail until another voter is back"
         )
     })
 }
@@ -82,7 +82,7 @@ fn wait_for_end(client: &AdminClient) -> Result<(), Failure> {
             }
             Ok(_) => last_response = Instant::now(),
             Err(error) if last_response.elapsed() >= MAX_SILENCE => {
-                return Err(format!("{error}; it may still run").into());
+                return Err(format!("{error}; the node may still be running").into());
             }
             Err(_) => {}
         }

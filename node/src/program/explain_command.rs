@@ -16,14 +16,14 @@ use crate::operations::diagnostics::{
 #[derive(clap::Args)]
 #[command(after_help = "Example:\n  flotilla explain '{\"rooms\": [\"news\"]}' --user 7")]
 pub(super) struct ExplainFlags {
-    /// The `to` of an emit by the HTTP API, or its whole body. With `-` it is read from
+    /// The `to` field of an HTTP API emit, or the whole request body. Use `-` to read it from
     /// standard input
     target: String,
-    /// Also say why the emit would miss this user
+    /// Also show why the emit would miss this user
     #[arg(long, conflicts_with = "socket", allow_negative_numbers = true)]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     user: Option<String>,
-    /// Also say why the emit would miss this socket
+    /// Also show why the emit would miss this socket
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]
     socket: Option<String>,
     /// Print JSON
@@ -82,7 +82,7 @@ fn describe_history(history: &History) -> Vec<String> {
     let unlisted = |all: usize, listed: usize| {
         (listed < all).then(|| format!("- {} more are not listed", all - listed))
     };
-    let mut lines = vec![String::new(), format!("Ended sockets that match: {matching}")];
+    let mut lines = vec![String::new(), format!("Disconnected sockets that match: {matching}")];
     lines.extend(sockets.iter().flat_map(describe_end));
     lines.extend(unlisted(*matching, sockets.len()));
     if history.nodes.iter().any(|node| node.emits_since.is_some()) {
@@ -109,10 +109,12 @@ fn describe_coverage(History { nodes, logged_since, .. }: &History) -> Vec<Strin
         Some(format!("The history of {} is missing: it {}.", it.node, it.missing.as_ref()?))
     }));
     lines.extend(logged_since.iter().map(|since| {
-        format!("The sockets of nodes that are down or have restarted are known back to {since}.")
+        format!(
+            "For nodes that are down or have restarted, the socket history goes back to {since}."
+        )
     }));
     let of_emits = times(|it| it.emits_since.as_ref());
-    lines.extend(of_emits.map(|list| format!("Emits are known back to {list}.")));
+    lines.extend(of_emits.map(|list| format!("The emit history goes back to {list}.")));
     lines
 }
 

@@ -55,7 +55,7 @@ pub fn main<R: ProgramResult<Form>, Form>(register: impl FnOnce(&Io) -> R) -> Ex
 /// What a program's functions may return: nothing, or a `Result` with any error that `?` converts
 /// to `Box<dyn Error>`, or with a `Box<dyn Error + Send + Sync>`. The compiler infers `Form`.
 #[diagnostic::on_unimplemented(
-    message = "this function of a program cannot return `{Self}`",
+    message = "a function passed to Flotilla's entry point cannot return `{Self}`",
     note = "end its last line with `;` to return nothing, or return a `Result`"
 )]
 pub trait ProgramResult<Form> {

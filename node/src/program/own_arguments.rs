@@ -59,7 +59,11 @@ impl fmt::Display for Clash {
             Effect::LosesShortForm => "only its long form works. Give it another letter, or none",
             _ => "rename it in the code, or call FullConfig::load in place of parse_with",
         };
-        write!(f, "the program's {} clashes with that of Flotilla; {way_out}", self.name)
+        write!(
+            f,
+            "the application's {} clashes with one that Flotilla defines; {way_out}",
+            self.name
+        )
     }
 }
 

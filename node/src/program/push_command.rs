@@ -22,18 +22,19 @@ const DEFAULT_URL: &str = "http://127.0.0.1:7001";
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 #[derive(clap::Args)]
-#[command(after_help = "The key comes from the environment variable FLOTILLA_PUSH_KEY.\n\n\
+#[command(after_help = "The API key is read from the environment variable FLOTILLA_PUSH_KEY.\n\n\
     Example:\n  flotilla push emit '{\"to\": {\"rooms\": [\"news\"]}, \"event\": \"hello\"}'")]
 pub(super) struct PushCall {
-    /// emit, ask, join, leave, disconnect, reconnect, set_session, sockets, rooms, members,
+    /// The API call: emit, ask, join, leave, disconnect, reconnect, set_session, sockets, rooms,
+    /// members,
     /// reset_presence, batch, token or revoke
     call: String,
-    /// The body. With `-` it is read from standard input
+    /// The request body. Use `-` to read it from standard input
     json: String,
     /// The push.address of a node [default: FLOTILLA_PUSH_URL, or http://127.0.0.1:7001]
     #[arg(long)]
     url: Option<String>,
-    /// Makes it safe to retry this call
+    /// A unique key that makes it safe to retry this call
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<String>,
 }
@@ -85,7 +86,9 @@ pub(super) fn push(call: PushCall) -> Result<(), Failure> {
             );
         }
         Err(_elapsed) => {
-            return Err(format!("{url} does not answer; the call may have happened").into());
+            return Err(
+                format!("{url} does not answer; the call may still have taken effect").into()
+            );
         }
     };
     let Ok(answer @ Value::Object(_)) = serde_json::from_slice(&body) else {

@@ -16,10 +16,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_OUTAGE: Duration = Duration::from_secs(60);
 
 #[derive(clap::Args)]
-#[command(after_help = "Full nodes close connections, and the clients reconnect through the load \
-    balancer.\nWithout connection state recovery, a client misses the emits of that moment.")]
+#[command(
+    after_help = "Nodes with more than their share close connections, and those clients reconnect through the \
+     load balancer.\nWithout connection state recovery, a client misses emits while it \
+     reconnects."
+)]
 pub(super) struct RebalanceFlags {
-    /// Show the connections of each node, and how many would move. Closes none
+    /// Show each node's connection count and how many connections would move, without closing any
     #[arg(long)]
     dry_run: bool,
     /// Print each line as a JSON object
@@ -75,7 +78,7 @@ fn describe(progress: &Progress, is_dry_run: bool) -> Vec<String> {
         lines.push(format!("{}  surplus: {surplus}  closed: {closed}", counts.join(" ")));
     }
     lines.extend(match state {
-        Stage::Even => Some("The connections are even.".to_owned()),
+        Stage::Even => Some("The connections are evenly distributed.".to_owned()),
         Stage::Waiting if is_dry_run => Some(format!("A rebalance would wait: {reason}")),
         Stage::Waiting => Some(format!("Waiting: {reason}")),
         Stage::Uneven if is_dry_run => {

@@ -34,7 +34,7 @@ fn describe(status: &StatusReport) -> Vec<String> {
     members.sort_by_key(|member| natural_order(&member.name));
     let mut lines = table(headings, members.into_iter().map(member_cells));
     if cluster.leader.is_none() && !cluster.members.is_empty() && !problems.is_empty() {
-        lines.push(format!("(these figures are old, because {node} knows no leader)"));
+        lines.push(format!("(these figures are outdated, because {node} knows no leader)"));
     }
     if !workers.is_empty() || !workers_unknown.is_empty() {
         let headings =
@@ -149,7 +149,7 @@ n1 has 7 clients. Feature level: 2
         status.warnings.clear();
         status.cluster.problems = vec!["long-name is down".to_owned()];
         let problem = format!("Problems:\n- long-name is down\n\n{}", table.trim_end());
-        let old = "5001\n(these figures are old, because n1 knows no leader)\n\n";
+        let old = "5001\n(these figures are outdated, because n1 knows no leader)\n\n";
         assert_eq!(text(&status), problem.replace("5001\n\n", old));
         status.cluster.leader = Some("n1".to_owned());
         assert_eq!(text(&status), problem);

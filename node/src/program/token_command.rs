@@ -16,9 +16,9 @@ const MAX_INPUT_BYTES: u64 = 1 << 20;
 
 #[derive(clap::Subcommand)]
 pub(super) enum TokenCommand {
-    /// Say why a node would refuse a token, or which user, session and rooms it gives
+    /// Show the user, session and rooms that a token grants, or why a node would reject it
     Check {
-        /// The token. With `-` it is read from standard input
+        /// The token. Use `-` to read it from standard input
         #[arg(id = "flotilla::jwt", value_name = "TOKEN")]
         token: String,
     },
@@ -29,8 +29,8 @@ pub(super) fn run(command: TokenCommand, settings: SettingsReport) -> Result<(),
     print_warnings(&settings.warnings());
     let config = settings.into_checked()?;
     if !config.auth.is_on() {
-        let problem = "these settings have no [auth]; name the file of a node with --config, or \
-                       run this in the folder of flotilla dev";
+        let problem = "these settings have no [auth]; pass a node's settings file with --config, or run \
+             this command in the directory where you run flotilla dev";
         return Err(problem.into());
     }
     if token == "-" {
@@ -72,10 +72,14 @@ fn print_grant(grant: &Grant, missing_claims: &[&str]) -> Result<(), Failure> {
         writeln!(out, "lacks:    the claims {}, which [auth] names", json!(missing_claims))?;
     }
     if grant.lacks_offset {
-        writeln!(out, "lacks:    a backdated iat; remove auth.iat_offset, or revoke can miss it")?;
+        writeln!(
+            out,
+            "lacks:    a backdated iat; remove auth.iat_offset, or a revocation can miss this \
+             token"
+        )?;
     }
     if grant.issued_ms == 0 {
-        writeln!(out, "lacks:    an iat, so any revocation of its user applies to it")?;
+        writeln!(out, "lacks:    an iat, so any revocation of the user applies to this token")?;
     }
     Ok(())
 }

@@ -26,19 +26,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
     after_help = "Example:\n  flotilla watch --user 7 --event paid\n  flotilla watch --all --event save"
 )]
 pub(super) struct WatchFlags {
-    /// The sockets whose session has this user
+    /// Watch this user's sockets
     #[arg(long, allow_negative_numbers = true, value_parser = NonEmptyStringValueParser::new())]
     user: Option<String>,
-    /// The sockets in this room, in any namespace
+    /// Watch the sockets in this room, in any namespace
     #[arg(long, allow_negative_numbers = true, value_parser = NonEmptyStringValueParser::new())]
     room: Option<String>,
-    /// The socket with this id
+    /// Watch the socket with this id
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]
     socket: Option<String>,
-    /// The events of all sockets, with their acks and errors. The event `connect` has the logins
+    /// Watch the events of all sockets, with their acks and errors. Connection attempts appear as
+    /// the event `connect`
     #[arg(long)]
     all: bool,
-    /// Leave out other events. Show each emit of this one, and why it misses the user or socket
+    /// Show only this event, including each emit of it and why that emit misses the watched user or
+    /// socket
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     event: Option<String>,
     /// Show the arguments of events and acks, with secrets hidden

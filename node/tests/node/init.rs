@@ -386,8 +386,8 @@ fn bad_flags_name_the_fix_and_write_nothing() {
         (["--nodes=10.0.0.1,10.0.0.2,::ffff:10.0.0.1", domain], "appears twice"),
         (["--nodes=10.0.0.1,10.0.0.2,fd00::3", domain], "all IPv4 or all IPv6"),
         (["--nodes=10.0.0.1,10.0.0.2,0.0.0.0", domain], "cannot connect"),
-        (["--nodes=10.0.0.1:5001,10.0.0.2,10.0.0.3", domain], "no ports"),
-        (["--nodes=10.0.0.1,$(id),10.0.0.3", domain], "no IP address"),
+        (["--nodes=10.0.0.1:5001,10.0.0.2,10.0.0.3", domain], "host names or ports"),
+        (["--nodes=10.0.0.1,$(id),10.0.0.3", domain], "not an IP address"),
         ([&ten, domain], "two clusters"),
         ([nodes, "--domain=https://chat.example.com"], "without https://"),
         ([nodes, "--domain=a'b\nc"], "a DNS name"),
@@ -541,7 +541,7 @@ fn app_on_refuses_what_would_lose_the_application() {
 #[test]
 fn shared_state_says_how_a_standby_takes_over() {
     let project = Project::new();
-    assert_has(&project.init(&["--shared-state"]), "starts again with the current data");
+    assert_has(&project.init(&["--shared-state"]), "restarts to load the current data");
     let printed = project.init(&[&MACHINES[..], &["--app-on=10.0.0.1"]].concat());
     assert_has(&printed, "remove `placement`");
     assert!(!project.read("haproxy.cfg").contains("standby"));
@@ -581,9 +581,9 @@ fn folders_of_the_application_are_bound_until_a_flag_empties_them() {
     project.write("app/kuma.db", "");
     let before = project.files();
     for (flag, message) in [
-        ("--data=.", "write a relative path"),
-        ("--data=db/../..", "write a relative path"),
-        ("--data=/srv/db", "write a relative path"),
+        ("--data=.", "use a relative path"),
+        ("--data=db/../..", "use a relative path"),
+        ("--data=/srv/db", "use a relative path"),
         ("--data=$HOME", "has the character"),
         ("--data=kuma.db", "is a file"),
         ("--scratch=db/cache", "overlap"),

@@ -11,7 +11,7 @@ const MARK = "<!-- A test writes this list from the help of the commands. -->\n"
 /** The page explains these options once, and links to the settings for these sections of the help. */
 const SHARED_OPTION = /--(help|admin|config|json)\b/;
 const SHARED_SECTIONS = ["Settings", "This node", "Its cluster"];
-const SHARED_SENTENCE = ". With `-` it is read from standard input";
+const SHARED_SENTENCE = ". Use `-` to read it from standard input";
 /** These commands' further paragraphs repeat the manual. */
 const EXPLAINED_ELSEWHERE = ["rebalance"];
 

@@ -147,7 +147,7 @@ test("with --no-workers, clients need a token, which outlasts a restart", async 
   assert.equal(await first.stop("SIGINT"), 0, first.output);
   const second = await dev(t, cwd, "--no-workers");
   assert.equal(await ask(await connect(t, second.url, { auth: { token } }), "join", "news"), undefined);
-  assert.doesNotMatch(first.output + second.output, /WARN(?!.*page for admins)/);
+  assert.doesNotMatch(first.output + second.output, /WARN(?!.*admin UI's files are missing)/);
 });
 
 test("the admin UI takes the printed password, and the secrets are new in each folder and private", async (t) => {

@@ -115,13 +115,13 @@ test("on three nodes", async (t) => {
   });
 
   await t.test("drain waits for the end, and warns only before it ends the quorum", async () => {
-    assert.match((await run(`${admin},${third.addresses.admin}`, "drain")).output, /only that node/);
+    assert.match((await run(`${admin},${third.addresses.admin}`, "drain")).output, /must be a single address/);
     const stays = async (node) => (await node.status()).members.filter(({ state }) => state === "alive").length;
     await third.until("three live members", async () => (await stays(third)) === 3);
     assert.deepEqual(await run(third.addresses.admin, "drain", "--wait"), { code: 0, output: "draining\nstopped\n" });
     await assert.rejects(third.status());
     await first.until("two live members", async () => (await stays(first)) === 2);
-    assert.match((await run(admin, "drain")).output, /warning: without n1, only 1 of 3 voters run/);
+    assert.match((await run(admin, "drain")).output, /warning: without n1, only 1 of 3 voters are running/);
   });
 });
 

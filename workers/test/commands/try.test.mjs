@@ -359,7 +359,7 @@ describe("an application on the cluster", { concurrency: 2 }, () => {
     const script = `process.env.FLOTILLA_WORKER_NAME = "chat-" + process.ppid;${SERVER}`;
     const trial = start(t, project({ "server.js": script }), ["node", "server.js"]);
     await connect(t, await trial.url());
-    assert.doesNotMatch(trial.output, /has not started it/);
+    assert.doesNotMatch(trial.output, /did not start it/);
   });
 
   test("runs as `python main.py`, in a folder that also has the package for Node.js", async (t) => {
@@ -587,7 +587,7 @@ describe("a failed trial", { concurrency: 2 }, () => {
       [bare, ["uvicorn", "main:app"], 1, /flotilla-worker is not installed[^]*uv run flotilla try/],
       [installed, ["no-such-command"], 1, /cannot find the command `no-such-command`/],
       [installed, ["node server.js"], 1, /Leave out the quotes/],
-      [installed, ["PORT=1", "node", "server.js"], 1, /Put variables before/],
+      [installed, ["PORT=1", "node", "server.js"], 1, /Put environment variables before/],
       [installed, ["server.js"], 1, /Put `node` before it/],
     ]) {
       const trial = start(t, folder, command, { env: { PYTHONPATH: undefined } });

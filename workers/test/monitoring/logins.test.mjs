@@ -8,7 +8,7 @@ import { path, startCluster, untilWorkers } from "../lib/cluster.mjs";
 import { PUSH_KEY, startPushCluster } from "../python/push.mjs";
 
 const ENVIRONMENT = { NODE_OPTIONS: `--require "${path("node/register.js")}"`, CHECKS_HANDSHAKES: "1" };
-const REFUSED = /^logins used to succeed/;
+const REFUSED = /^connection attempts used to succeed/;
 const FAILING = /^connection handlers fail/;
 const CAUSE = /database is down/;
 const USERS = [1, 2, 3, 4, 5].map((user) => ({ query: { user }, auth: { user } }));

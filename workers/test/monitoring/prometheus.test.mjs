@@ -144,7 +144,7 @@ test("Prometheus watches the cluster of flotilla dev", async (t) => {
     for (const user of users) user.close();
     await Promise.all(users.map((_, user) => next(open(t, url, { auth: { user } }), "connect_error")));
     await shows(firing("ConnectionHandlersFail"), firing("LoginsRefused"));
-    await warns(/nearly all are now refused/);
+    await warns(/nearly all are now rejected/);
     await ask(clients[0], "break", "");
   });
 

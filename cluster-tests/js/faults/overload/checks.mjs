@@ -32,7 +32,7 @@ const STALL = 3500;
 const MEMORY = { webhook: 256, rust: 128, other: 48 };
 
 /** These warnings count for `degraded`. */
-const DEGRADING = /is overloaded: its messages|wait for their worker|backend is too slow/;
+const DEGRADING = /is overloaded: its messages|wait for their worker|backend cannot keep up/;
 
 const loadOf = ({ jobs, began }) => jobs.filter(({ ms, sent }) => ms > 0 && sent >= began);
 const closesOf = ({ jobs, began }) =>

@@ -23,9 +23,9 @@ pub(crate) async fn text(
     let mut lines = vec![String::new()];
     lines.push(match nodes.len() {
         1 => "One node is ready.\n".to_owned(),
-        several => format!("{several} nodes are one cluster.\n"),
+        several => format!("{several} nodes have formed a cluster.\n"),
     });
-    lines.push(format!("  {:<6}{:<25}{:<33}to try a failure", "node", "clients", "metrics"));
+    lines.push(format!("  {:<6}{:<25}{:<33}to simulate a crash", "node", "clients", "metrics"));
     for NodeEntry { id, url, admin, pid, .. } in nodes {
         let metrics = format!("{admin}/metrics");
         lines.push(format!("  {id:<6}{url:<25}{metrics:<33}kill -9 {pid}"));
@@ -35,7 +35,7 @@ pub(crate) async fn text(
     if !gateways.is_empty() {
         lines.push(format!("For workers: FLOTILLA_URL={}", gateways.join(",")));
     }
-    lines.push(format!("For tools: {}; logs and data lie beside it.", list.display()));
+    lines.push(format!("For tools: {}; logs and data are in the same directory.", list.display()));
     if arguments.exec.is_empty() {
         lines.push(format!("To scrape all nodes, with alerts:\n  {scrape_command}"));
         lines.extend(next_steps(arguments, &nodes[0], admin_password).await);
@@ -58,8 +58,8 @@ async fn next_steps(
     let client = http::get(&format!("{url}/socket.io/socket.io.js")).await;
     if client.is_ok_and(|answer| !answer.status.is_success()) {
         lines.push(
-            "The page lacks the Socket.IO client, and the admin UI its files: the build takes them from npm.\n\
-             Install npm, and run the same command again. Clients of your own can connect already."
+            "The demo page's Socket.IO client and the admin UI's files are missing, because the build needs npm to fetch them.\n\
+             Install npm, and run the same command again. Your own clients can already connect."
                 .to_owned(),
         );
     }
@@ -70,13 +70,13 @@ async fn next_steps(
     lines.push(format!("  Status    {}/   each node has this page on its own port", node.admin));
     if let Some(push) = node.push.as_ref().filter(|_| arguments.push) {
         lines.push(format!(
-            "\nTo reach the page from a backend:\n  curl {push}/v1/emit -d '{DEMO_EMIT}'"
+            "\nTo emit to the demo page from a backend:\n  curl {push}/v1/emit -d '{DEMO_EMIT}'"
         ));
     }
     lines.push(match arguments.restart_after {
         0 => "\nA killed node stays dead. Ctrl-C stops all nodes.".to_owned(),
         seconds => {
-            format!("\nA killed node starts again after {seconds} s. Ctrl-C stops all nodes.")
+            format!("\nA killed node restarts after {seconds} s. Ctrl-C stops all nodes.")
         }
     });
     lines

@@ -35,15 +35,14 @@ struct Arguments {
     /// How many nodes, from 1 to 100.
     #[arg(long, default_value_t = 3, value_parser = RangedU64ValueParser::<usize>::new().range(1..=100))]
     nodes: usize,
-    /// The first node's port for clients; the admin ports are 1000, the gRPC ports 2000 above.
-    /// With the application gateway, the ports for workers are 3000 above. Those of push are
-    /// 4000 above.
+    /// The first node's client port. Admin ports are 1000 higher, and gRPC ports 2000 higher.
+    /// With the application gateway, worker ports are 3000 higher. HTTP API ports are 4000 higher.
     #[arg(long, default_value_t = 3001, value_parser = value_parser!(u16).range(1..=63_000))]
     port: u16,
     /// How messages of the namespace / are delivered.
     #[arg(long)]
     delivery: Option<Delivery>,
-    /// The program to start; by default the build beside this one.
+    /// The node binary to start. Defaults to the one in this tool's directory.
     #[arg(long, value_name = "PATH")]
     flotilla: Option<PathBuf>,
     /// The directory of the client bundle: dist in the npm package socket.io-client.
@@ -61,10 +60,10 @@ struct Arguments {
     /// Switches the HTTP API for backends on, without keys.
     #[arg(long)]
     push: bool,
-    /// Starts a node again this many seconds after it was killed or stopped; 0 never does.
+    /// Restarts a node this many seconds after it was killed or stopped. 0 disables restarts.
     #[arg(long, value_name = "SECONDS", default_value_t = 0, conflicts_with = "exec")]
     restart_after: u16,
-    /// Says that the program is not optimised.
+    /// Prints a note that the binary is not optimised.
     #[arg(long)]
     slow_build: bool,
     /// Starts with the data that an earlier run left.
@@ -126,7 +125,7 @@ async fn run(arguments: &Arguments) -> io::Result<ExitCode> {
     let _ = writeln!(io::stdout(), "stopping {} nodes …", watched.cluster.running().len());
     tokio::select! {
         stuck = watched.cluster.stop() => for id in stuck {
-            eprintln!("{id} did not end in time and was killed");
+            eprintln!("{id} did not exit in time and was killed");
         },
         // A second Ctrl-C: dropping the cluster kills what is left.
         () = impatience => eprintln!("killing the nodes"),
@@ -263,7 +262,7 @@ impl Watched {
                         self.cluster.command(&id).join(" ")
                     );
                 } else {
-                    println!("{id} starts again in {restart_after} s");
+                    println!("{id} restarts in {restart_after} s");
                     restarts.insert(id, Instant::now() + Duration::from_secs(restart_after.into()));
                 }
             }
@@ -272,8 +271,7 @@ impl Watched {
                     restarts.remove(id);
                     self.cluster.start_node(id);
                     *pid = self.cluster.process(id).pid();
-                    let started =
-                        format!("{id} was started again. To try a failure: kill -9 {pid}");
+                    let started = format!("{id} was restarted. To simulate a crash: kill -9 {pid}");
                     nodes_file::write(list, &nodes)?;
                     println!("{started}");
                     break;
@@ -304,7 +302,7 @@ impl Watched {
                 return Ok(());
             }
             if !self.look().await.is_empty() {
-                return Err("a node ended while it started".to_owned());
+                return Err("a node exited during startup".to_owned());
             }
             if Instant::now() > deadline {
                 return Err(format!("{waiting} nodes were not ready after {START_PATIENCE:?}"));
@@ -327,10 +325,10 @@ impl Watched {
         let ended = self.cluster.take_ended();
         for (id, status) in &ended {
             if !has_failed(*status) {
-                println!("{id} ended ({status})");
+                println!("{id} exited ({status})");
                 continue;
             }
-            eprintln!("{id} ended ({status}); its last words:");
+            eprintln!("{id} exited ({status}); the end of its log:");
             for line in process::log_tail(&self.cluster.log(id), TAIL_LINES).lines() {
                 eprintln!("{id} |   {line}");
             }

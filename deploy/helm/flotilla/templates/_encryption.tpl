@@ -41,14 +41,14 @@ upgrade after the rollout removes the step. Nodes without a secret or certificat
       {{- $_ := set $plan "needsPlain" (ne $to $from) }}
     {{- else if ne $from $to }}
       {{- if not (and $allowedPlain $installed.isRolledOut $allowsPlain) }}
-        {{- fail (printf "the nodes run with %s, and could not talk to a new one with %s. If you have left out values, add --reuse-values. Otherwise first roll out settings.cluster.allow_plain=true: %s" $from $to $help) }}
+        {{- fail (printf "the nodes run with %s, and could not communicate with a new node that uses %s. If you have left out values, add --reuse-values. Otherwise first roll out settings.cluster.allow_plain=true: %s" $from $to $help) }}
       {{- end }}
     {{- else }}
       {{- $_ := set $plan "needsPlain" (and $allowedPlain (not $installed.isRolledOut)) }}
     {{- end }}
     {{- if and $plan.needsPlain (not $allowsPlain) }}
       {{- $_ := set $plan.settings "cluster.allow_plain" "true" }}
-      {{- $_ := set $plan "step" "also accept links without encryption" }}
+      {{- $_ := set $plan "step" "also accept unencrypted peer connections" }}
     {{- end }}
 
     {{- if and (eq $from "a secret") (eq $to "a secret") }}
@@ -65,7 +65,7 @@ upgrade after the rollout removes the step. Nodes without a secret or certificat
       {{- else if $canAdd }}
         {{- $both = append $wanted (first $running) }}
       {{- else }}
-        {{- fail (print "the nodes run with another secret, and could not talk to a new one. First give them both, as NEW,OLD: " $help) }}
+        {{- fail (print "the nodes run with another secret, and could not communicate with a node that has the new secret. First give them both, as NEW,OLD: " $help) }}
       {{- end }}
       {{- with $both }}
         {{- $_ := set $content "cluster-secret-next" (first $wanted) }}
@@ -76,6 +76,6 @@ upgrade after the rollout removes the step. Nodes without a secret or certificat
   {{- end }}
 
   {{- if and (eq $to "no encryption") (not $allowsPlain) }}
-    {{- fail (print "the nodes have no secret, so each pod could join them. Upgrade with --set clusterSecret=$(openssl rand -hex 32). If you trust the network, set settings.cluster.allow_plain=true instead: " $help) }}
+    {{- fail (print "the nodes have no secret, so any pod could join them. Upgrade with --set clusterSecret=$(openssl rand -hex 32). If you trust the network, set settings.cluster.allow_plain=true instead: " $help) }}
   {{- end }}
 {{- end }}

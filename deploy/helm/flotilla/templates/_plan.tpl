@@ -67,7 +67,7 @@ each upgrade. So a value that was added to the chart may be missing, and a path 
   {{- with .plan.installed }}
     {{- $voters := max 3 (int (.variables.FLOTILLA_CLUSTER__BOOTSTRAP_EXPECT).value) }}
     {{- if and (gt $wanted 0) (lt $wanted .replicas) (lt $wanted $voters) }}
-      {{- fail (printf "replicas: going from %d to %d nodes would stop voters that no other node can replace, and could end the quorum. Remove one node at a time first: docs/operations/docker-and-kubernetes.md#scale" .replicas $wanted) }}
+      {{- fail (printf "replicas: going from %d to %d nodes would stop voters that no other node can replace, and could break the quorum. Remove one node at a time first: docs/operations/docker-and-kubernetes.md#scale" .replicas $wanted) }}
     {{- end }}
   {{- end }}
 {{- end }}

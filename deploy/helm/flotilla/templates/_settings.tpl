@@ -18,7 +18,7 @@
   {{- $apps := regexFindAll "[a-z-]+" (lower (get $settings "apps")) -1 }}
   {{- if and (.Values.workers).enabled (not (has "gateway" $apps)) }}
     {{- with without $apps "admin" }}
-      {{- fail (printf "workers.enabled: workers cannot run beside %s. Remove it from settings.apps. For the HTTP API, set push.enabled" (join ", " .)) }}
+      {{- fail (printf "workers.enabled: workers cannot run alongside %s. Remove it from settings.apps. For the HTTP API, set push.enabled" (join ", " .)) }}
     {{- end }}
     {{- $apps = append $apps "gateway" }}
     {{- $_ := set $settings "apps" (join "," $apps) }}

@@ -105,9 +105,9 @@ impl Logins {
         }
         // The page also tries without a password, before it asks for one.
         if credentials.password.is_some() && LOGGED_REFUSALS.admit(&address) {
-            warn!(%address, "login of an admin is refused");
+            warn!(%address, "admin login rejected");
         } else {
-            debug!(%sid, %address, "login of an admin is refused");
+            debug!(%sid, %address, "admin login rejected");
         }
         // The page knows this message.
         Err(ConnectError::new("invalid credentials"))

@@ -21,8 +21,9 @@ const BUILT_IN: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/admin_ui.
 const FOLDERS: [&str; 5] = ["", "css", "fonts", "img", "js"];
 
 /// What a browser gets from a node without the files.
-const NO_FILES: &str = "This node does not have the page. Set admin_ui.dir to the folder `ui/dist` of the npm package \
-    `@socket.io/admin-ui`, or open https://admin.socket.io and enter the address of this node there.\n";
+const NO_FILES: &str = "This node does not have the admin UI's files. Set admin_ui.dir to the directory `ui/dist` \
+     of the npm package `@socket.io/admin-ui`, or open https://admin.socket.io and enter the \
+     address of this node there.\n";
 
 /// Adds the page at `/admin`. Its login form proposes this node, with the path `engine_path` and
 /// the parser of the node.
@@ -37,7 +38,7 @@ pub(crate) fn add_pages(
         None => BUILT_IN.iter().map(|(name, body)| ((*name).to_owned(), (*body).into())).collect(),
     };
     if files.is_empty() {
-        warn!("the page for admins is missing: admin_ui.dir is not set");
+        warn!("the admin UI's files are missing: admin_ui.dir is not set");
         return Ok(pages.with_page(NAMESPACE, "text/plain; charset=utf-8", NO_FILES));
     }
     for (name, body) in files {

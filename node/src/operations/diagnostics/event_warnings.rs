@@ -33,7 +33,10 @@ pub(super) fn event_warnings(findings: &[Finding]) -> impl Iterator<Item = Strin
 fn login_warnings(findings: &[Finding]) -> impl Iterator<Item = String> {
     let command = watch_command(CONNECT_EVENT);
     let refused = count_events(findings, Symptom::RefusedLogins).pop().map(|_| {
-        format!("logins used to succeed, but nearly all are now refused; {command} shows why")
+        format!(
+            "connection attempts used to succeed, but nearly all are now rejected; {command} \
+             shows why"
+        )
     });
     let failed = count_events(findings, Symptom::FailingConnections).pop().map(|(_, count)| {
         format!("connection handlers fail ({count} recent errors); {command} shows the error")

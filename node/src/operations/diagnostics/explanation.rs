@@ -60,7 +60,7 @@ impl Explanation {
             notes.extend(narrowing(state, namespace, target));
         }
         if detached > 0 && !is_replayed {
-            notes.push(format!("offline sockets that miss it, also if they recover: {detached}"));
+            notes.push(format!("offline sockets that miss it, even if they recover: {detached}"));
         }
         let offline = if is_replayed { detached } else { 0 };
         let mut explanation = Self { recipients, offline, notes, ..Self::default() };
@@ -72,7 +72,10 @@ impl Explanation {
     }
 
     pub(super) fn of_empty_rooms() -> Self {
-        Self { notes: vec!["an empty list of rooms is nobody".to_owned()], ..Self::default() }
+        Self {
+            notes: vec!["an empty list of rooms selects no sockets".to_owned()],
+            ..Self::default()
+        }
     }
 
     fn add_subject<'a>(
@@ -103,7 +106,8 @@ impl Explanation {
 fn absence(subject: &Subject) -> String {
     match subject {
         Subject::User(user) => format!("user {} is offline: no socket has this user", name(user)),
-        _ => "the socket is offline: it has ended, and a new connection gets a new id".to_owned(),
+        _ => "the socket is offline: it has disconnected, and a new connection gets a new id"
+            .to_owned(),
     }
 }
 
@@ -153,7 +157,7 @@ fn reasons(
         let outlook = match (reasons.is_empty(), is_replayed) {
             (true, true) => "gets the emit if it recovers",
             (true, false) => {
-                "a recovery replays no volatile, direct or local emit, and none with an ack"
+                "recovery does not replay volatile, direct or local emits, or emits with an ack"
             }
             (false, _) => "may recover",
         };
@@ -251,7 +255,8 @@ fn narrowing(state: &State, namespace: &str, target: &Target) -> Option<String> 
         let (wanted, hint) = (session_value(key, wanted), hint.unwrap_or_default());
         Some(format!("no session in the target has {wanted} for {}{hint}", name(key)))
     });
-    unmatched.or_else(|| Some("no session in the target has all values of the filter".to_owned()))
+    unmatched
+        .or_else(|| Some("no session in the target matches all values in the filter".to_owned()))
 }
 
 /// Whether two names differ only in case, or in two neighbouring characters. Another number is

@@ -129,7 +129,8 @@ impl Diagnostics {
         let request: &WatchRequest = &serde_json::from_slice(body).map_err(invalid)?;
         request.filter.subject.iter().try_for_each(Subject::check)?;
         if request.filter.all && request.filter.subject.is_some() {
-            return Err("a watch has either all sockets or a subject, not both".to_owned());
+            return Err("a watch covers either all sockets or one user, room or socket, not both"
+                .to_owned());
         }
         let members = self.io.cluster().raft().members();
         if members.is_empty() {
@@ -149,5 +150,5 @@ impl Diagnostics {
 }
 
 fn invalid(error: serde_json::Error) -> String {
-    format!("invalid request; use the program flotilla of this node's version: {error}")
+    format!("invalid request; use a flotilla binary of the same version as this node: {error}")
 }

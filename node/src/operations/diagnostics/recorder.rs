@@ -83,7 +83,7 @@ impl Recorder {
                 return Ok((watch.clone(), false));
             }
             if watches.len() == MAX_WATCHES {
-                return Err(format!("it has {MAX_WATCHES} watches already; end one"));
+                return Err(format!("it has {MAX_WATCHES} watches already; stop one of them"));
             }
             let watch = Arc::new(Watch {
                 id: request.id,

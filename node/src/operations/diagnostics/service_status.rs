@@ -226,8 +226,8 @@ impl ServiceStatus {
                     status.table_warnings.extend(table_warnings);
                     status.warnings.extend(webhook_backlog_seconds.map(|seconds| {
                         format!(
-                            "events of clients have waited for {seconds} s at {node}, because the \
-                             webhook's backend is too slow for them"
+                            "client events have waited for {seconds} s at {node}, because the \
+                             webhook's backend cannot keep up"
                         )
                     }));
                     gateways.extend(gateway.map(|gateway| (node, gateway)));
@@ -264,15 +264,15 @@ impl ServiceStatus {
                 status.warnings.push(format!("{count} clients of {node} wait for their worker"));
             } else if has_workers && gateway.cluster_workers == 0 {
                 status.warnings.push(format!(
-                    "{node} cannot pass the events of its clients to any worker; {check_network}"
+                    "{node} cannot pass its clients' events to any worker; {check_network}"
                 ));
             }
             gateway.workers.into_iter().for_each(|worker| status.add_worker(&node, worker));
         }
         if let Some((since, name)) = last_loss {
             status.warnings.push(format!(
-                "no worker is connected, because {name:?} crashed or lost its link {} s ago; look \
-                 for the error in the worker's log, and start it again",
+                "no worker is connected, because {name:?} crashed or lost its connection {} s \
+                 ago; look for the error in the worker's log, and start it again",
                 since.as_secs()
             ));
         } else if lacks_workers && status.problems.is_empty() {

@@ -27,7 +27,7 @@ pub(super) struct Emit {
 }
 
 const EACH_NODE_DECIDES: &str =
-    "each node decides on a direct or volatile emit; see its deliver and drop lines";
+    "each node chooses the recipients of a direct or volatile emit; see the deliver and drop lines";
 
 /// What is certain about an emit.
 #[derive(Default)]
@@ -56,7 +56,9 @@ impl Emit {
             _ if self.is_projected => Verdict::none("a projector chooses the recipients"),
             EmitOutcome::Direct(direct) => direct_verdict(direct, state, subject),
             EmitOutcome::Committed if self.target.is_volatile() => Verdict::none(EACH_NODE_DECIDES),
-            EmitOutcome::Committed if exact.is_none() => Verdict::none("too many changes at once"),
+            EmitOutcome::Committed if exact.is_none() => {
+                Verdict::none("too many concurrent changes")
+            }
             EmitOutcome::Committed => Verdict {
                 recipients: Some(explanation.recipients),
                 reached: explanation.reached,

@@ -109,7 +109,7 @@ impl Coordinator {
         }
         let silence = self.asked_at.map_or(Duration::ZERO, |at| now.saturating_sub(at));
         if silence >= CANCEL_AFTER {
-            self.cancel("its command has ended");
+            self.cancel("the rebalance command has exited");
         }
         let Some(run) = self.run.as_mut().filter(|_| silence < PAUSE_AFTER) else {
             return Vec::new();

@@ -110,7 +110,9 @@ impl Rebalancer {
     /// Serves `POST /rebalance`. An error is a sentence for the operator.
     pub(crate) async fn serve(&self, body: &[u8]) -> Result<String, String> {
         let RebalanceRequest { dry_run, run } = serde_json::from_slice(body).map_err(|error| {
-            format!("invalid request; use the program flotilla of this node's version: {error}")
+            format!(
+                "invalid request; use a flotilla binary of the same version as this node: {error}"
+            )
         })?;
         let progress = if dry_run {
             self.dry_run().await
@@ -167,7 +169,7 @@ impl Rebalancer {
         members.sort_by_key(|member| member.node);
         let loads = members.into_iter().map(|GroupMember { node, name, .. }| async move {
             self.call(node, Call::Load).await.ok_or_else(|| {
-                format!("{name} does not respond. If it is gone for good, run flotilla remove")
+                format!("{name} does not respond. If it is permanently lost, run flotilla remove")
             })
         });
         let loads: Result<_, String> = join_all(loads).await.into_iter().collect();

@@ -244,8 +244,8 @@ impl Plan {
         } else {
             format!(
                 "the load balancer sends clients back to the same nodes: {closes} reconnects have \
-                 not filled {emptiest}. Check that the balancer has {emptiest}, and that it uses \
-                 neither sticky sessions nor a hash of the address"
+                 not filled {emptiest}. Check that the balancer lists {emptiest}, and that it \
+                 uses neither sticky sessions nor a hash of the address"
             )
         })
     }

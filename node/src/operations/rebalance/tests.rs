@@ -295,7 +295,7 @@ fn overload_is_not_shifted_to_another_node() {
 fn node_outside_the_balancer_is_named() {
     for balancer in [RoundRobin, LeastConnections] {
         let mut site = Site { balanced_nodes: 4, ..Site::new(balancer, &GROWN) };
-        site.assert_stops("the balancer has n5");
+        site.assert_stops("the balancer lists n5");
         assert!(site.counts()[3] >= 600, "{:?}", site.counts());
     }
 }

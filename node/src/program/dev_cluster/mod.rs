@@ -168,7 +168,7 @@ fn has_gateway(data_dir: &Path) -> bool {
 /// The rows of the greeting that say what to kill.
 fn rows(nodes: &[NodeProcess]) -> Vec<String> {
     let seconds = RESTART_DELAY.as_secs();
-    let advice = format!("kill one to try a failure. It starts again after {seconds} s");
+    let advice = format!("kill a node to simulate a crash. It restarts after {seconds} s");
     let kills = nodes.iter().map(|node| format!("{}: {}", node.member.name, node.kill_command()));
     std::iter::once(advice).chain(kills).collect()
 }

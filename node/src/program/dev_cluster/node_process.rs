@@ -105,14 +105,14 @@ impl NodeProcess {
         let name = &self.member.name;
         loop {
             let end = match self.run_once().await {
-                Ok(status) => format!("{name} has ended ({status})"),
+                Ok(status) => format!("{name} has exited ({status})"),
                 Err(error) => format!("{name} cannot run ({}: {error})", self.program.display()),
             };
             self.is_ready.send_replace(false);
             if !self.was_ready.get() {
                 return Err(format!("{end} before it was ready").into());
             }
-            announce(&format!("{end}. It starts again in {} s", RESTART_DELAY.as_secs()));
+            announce(&format!("{end}. It restarts in {} s", RESTART_DELAY.as_secs()));
             sleep(RESTART_DELAY).await;
         }
     }

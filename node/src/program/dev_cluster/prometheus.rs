@@ -9,7 +9,7 @@ use std::{fs, io};
 const ALERTS: &str = include_str!("alerts.yml");
 
 const HEAD: &str = "\
-# Written again at each start of the cluster.
+# This file is overwritten each time the cluster starts.
 global: { scrape_interval: 5s, evaluation_interval: 5s }
 ";
 

@@ -52,12 +52,14 @@ fn parse_name(text: &str) -> Result<String, String> {
     let is_outside = text.starts_with(['/', '\\', '~']) || text.contains(':');
     if is_outside || parts.is_empty() || parts.contains(&"..") || parts == ["node_modules"] {
         return Err(format!(
-            "{text:?} is no folder for data inside the application's folder; write a relative \
-             path, such as db or public/uploads"
+            "{text:?} is not a valid data directory inside the application's directory; use a \
+             relative path, such as db or public/uploads"
         ));
     }
     match text.chars().find(|c| c.is_control() || "\"'%$*?".contains(*c)) {
-        Some(c) => Err(format!("{text:?} has the character {c:?}; name each folder in full")),
+        Some(c) => {
+            Err(format!("{text:?} has the character {c:?}; give the full name of each directory"))
+        }
         None => Ok(parts.join("/")),
     }
 }
@@ -76,22 +78,22 @@ impl AppFolders {
     pub(super) fn check(&self, dir: &Path, runs_once: bool) -> Result<(), String> {
         if !self.data.is_empty() && !runs_once {
             return Err("--data needs --app-on ADDRESS, or each machine would have its own data. \
-                        Add that flag, or go without such folders with --data="
+                        Add that flag, or clear the list with --data="
                 .to_owned());
         }
         let names: Vec<_> = self.iter().collect();
         for (index, name) in names.iter().enumerate() {
             if dir.join("app").join(name).is_file() || Path::new(name).is_file() {
                 return Err(format!(
-                    "{name} is a file. Let the application keep it in a folder, and name that \
-                     folder. SQLite also needs one for its journal"
+                    "{name} is a file. Move it into a directory, and name that directory. SQLite \
+                     also needs a directory for its journal"
                 ));
             }
             let overlaps = |other: &&&str| {
                 Path::new(name).starts_with(other) || Path::new(other).starts_with(name)
             };
             if let Some(other) = names[..index].iter().find(overlaps) {
-                return Err(format!("{other} and {name} overlap; name only the outer folder"));
+                return Err(format!("{other} and {name} overlap; name only the outer directory"));
             }
         }
         Ok(())

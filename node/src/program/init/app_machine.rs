@@ -14,8 +14,8 @@ use crate::program::terminal::Failure;
 pub(super) const CHOICES: &str = "\
 say how your application runs, with one of these flags:
   --app-on all      it already runs in several processes, as with Redis
-  --app-on ADDRESS  it must run only once: it has its data in files, or timers that write or send
-  --shared-state    it serves from one process's memory, and has its data in a database elsewhere, or none. It gets a failover";
+  --app-on ADDRESS  it must run as a single process, because it keeps data in files or has timers that write or send
+  --shared-state    it keeps state in one process's memory, and any persistent data in an external database. Standbys provide failover";
 
 #[derive(Clone, Copy)]
 pub(super) enum AppOn {
@@ -77,8 +77,8 @@ pub(super) fn check_edited_files(folder: &Folder) -> Result<(), Failure> {
         if !String::from_utf8_lossy(&text).lines().any(|it| it.starts_with(&line)) {
             let path = folder.path(name);
             return Err(format!(
-                "do not deploy yet: your edited {} lacks the line {line}. Take over the changes \
-                 from {name}.new, or delete {name}, and run init again",
+                "do not deploy yet: your edited {} lacks the line {line}. Merge the changes from \
+                 {name}.new, or delete {name}, and run init again",
                 path.display()
             )
             .into());
@@ -90,11 +90,11 @@ pub(super) fn check_edited_files(folder: &Folder) -> Result<(), Failure> {
 pub(super) fn describe(address: IpAddr, has_standbys: bool) -> String {
     let mut text = format!(
         "The application runs as one process on {address}, and has no failover.\n\
-         The folders of --data and --scratch are kept in {DATA}. Back that folder up."
+         The --data and --scratch directories are kept in {DATA}. Back up that directory."
     );
     if has_standbys {
         text += "\nOnce it runs there, remove `placement` from settings.toml, run init, and deploy \
-                 again.\nThat setting is for standbys, and lets clients wait longer after a crash.";
+             again.\nThat setting is for standbys, and makes clients wait longer after a crash.";
     }
     text
 }
@@ -105,10 +105,10 @@ pub(super) fn move_steps(before: &Machines, after: &Machines, deploy: &str) -> O
         (from, to) if from == to => return None,
         _ if !before.nodes.has_same_addresses(&after.nodes) => {
             return Some(format!(
-                "Both --nodes and --app-on have changed. If the cluster runs already, do not \
+                "Both --nodes and --app-on have changed. If the cluster is already running, do not \
                  deploy. Run init with\nthe previous values, and make one change at a time: add \
                  machines, move the application, remove machines.\n\
-                 If it does not run yet, add your application, and run `{deploy}`."
+                 If it is not running yet, add your application, and run `{deploy}`."
             ));
         }
         (Some(from), Some(to)) => {
@@ -126,9 +126,9 @@ pub(super) fn move_steps(before: &Machines, after: &Machines, deploy: &str) -> O
         }
         // All machines stop at once, because a standby would take over.
         (None, Some(to)) => format!(
-            "So far, each machine has its own {DATA}. Stop the application on all:\n  \
+            "So far, each machine has its own {DATA}. Stop the application on all machines:\n  \
              for N in {}; do ssh -n root@$N systemctl disable --now flotilla-app & done; wait\n\
-             If another machine than {to} has the current data, copy it from there:\n  {}\n\
+             If a machine other than {to} has the current data, copy it from there:\n  {}\n\
              Then deploy the application:\n  {deploy} --force",
             before.nodes.list(" ", |it| it.to_string()),
             copy_command("ADDRESS", to)
@@ -139,7 +139,7 @@ pub(super) fn move_steps(before: &Machines, after: &Machines, deploy: &str) -> O
              {deploy} --force"
         ),
     };
-    Some(format!("If the cluster does not run yet, just run `{deploy}`. Otherwise:\n{steps}"))
+    Some(format!("If the cluster is not running yet, just run `{deploy}`. Otherwise:\n{steps}"))
 }
 
 /// Sets older data aside. SQLite would apply an old journal to the copied database.

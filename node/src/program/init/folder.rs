@@ -37,9 +37,10 @@ impl Folder {
     pub(super) fn open(dir: &Path) -> Result<Self, Failure> {
         if is_foreign(dir) {
             let dir = dir.display();
-            return Err(
-                format!("{dir} is a file or a project; name another folder in --dir").into()
-            );
+            return Err(format!(
+                "{dir} is a file or a project; choose another directory with --dir"
+            )
+            .into());
         }
         let mut folder = Self { dir: dir.to_owned(), record: Record::default(), written: vec![] };
         if let Some(bytes) = folder.read(RECORD)? {

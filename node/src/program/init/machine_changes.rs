@@ -3,7 +3,7 @@
 use super::machines::{Machines, Nodes};
 
 pub(super) const NO_SHARED_MACHINE: &str = "\
-No machine of the previous list stays, so these machines form a new, empty cluster.
+None of the previous machines is in the new list, so these machines form a new, empty cluster.
 To move a running cluster, restore the previous list, and replace one machine at a time.
 For a second environment, use a new --dir, so that it gets its own secrets.";
 
@@ -40,8 +40,9 @@ pub(super) fn steps(before: &Nodes, machines: &Machines, deploy: &str) -> Option
     }
     for address in &dropped {
         steps.push(format!(
-            "If {address} still runs, wait for the TTL of the DNS records. Then:\n  \
-             ssh root@{address} 'flotilla leave && bash flotilla/uninstall && rm -r flotilla'"
+            "If {address} is still running, wait for the TTL of the DNS records to expire. \
+             Then:\n  ssh root@{address} 'flotilla leave && bash flotilla/uninstall && rm -r \
+             flotilla'"
         ));
     }
     let kept = kept.join(" ");
@@ -49,12 +50,12 @@ pub(super) fn steps(before: &Nodes, machines: &Machines, deploy: &str) -> Option
     if !added.is_empty() {
         steps.push(format!("Add the public address of {added} to the DNS records of {domain}."));
     }
-    let mut text = "The machines have changed. If the cluster runs already:".to_owned();
+    let mut text = "The machines have changed. If the cluster is already running:".to_owned();
     for (index, step) in steps.iter().enumerate() {
         text += &format!("\n{}. {step}", index + 1);
     }
     if nodes.voters() != before.voters() {
         text += &format!("\nThe cluster then has {} voters.", nodes.voters());
     }
-    Some(text + &format!("\nIf it does not run yet, add your application, and run `{deploy}`."))
+    Some(text + &format!("\nIf it is not running yet, add your application, and run `{deploy}`."))
 }

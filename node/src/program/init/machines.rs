@@ -128,7 +128,9 @@ impl From<Nodes> for String {
 
 fn parse_address(text: &str) -> Result<IpAddr, String> {
     let Ok(address) = text.parse().map(|it: IpAddr| it.to_canonical()) else {
-        return Err(format!("{text:?} is no IP address; use no names and no ports, {EXAMPLE}"));
+        return Err(format!(
+            "{text:?} is not an IP address; do not use host names or ports, {EXAMPLE}"
+        ));
     };
     let is_special = match address {
         IpAddr::V4(address) => address.is_broadcast(),

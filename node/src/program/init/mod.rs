@@ -30,23 +30,27 @@ pub(super) use files::shell_word;
 // A doc comment would become the command's help text.
 #[derive(clap::Args, Default)]
 pub(super) struct InitFlags {
-    /// What handles the clients [default: node, or the value of the last run]
+    /// The kind of backend that handles client events [default: node, or the value from the last
+    /// run]
     #[arg(long, value_enum)]
     backend: Option<Backend>,
 
-    /// Turn recovery off
+    /// Turn connection state recovery off
     #[arg(long)]
     no_recovery: bool,
 
-    /// Turn recovery on, after docs/guides/connection-state-recovery.md#checklist. Only a new folder for --backend http has it by default
+    /// Turn connection state recovery on. First check your code against
+    /// docs/guides/connection-state-recovery.md#checklist. Recovery is on by default only in a new
+    /// directory for --backend http
     #[arg(long, conflicts_with = "no_recovery")]
     recovery: bool,
 
-    /// Give all clients to one worker, and keep the others as standbys. For an application that serves from memory, and has no data in files
+    /// Send all clients to one worker, and keep the other workers as standbys. Use this for an
+    /// application that keeps state in memory and no data in local files
     #[arg(long)]
     shared_state: bool,
 
-    /// The folder to write
+    /// The directory for the generated files
     #[arg(long, value_name = "DIR", default_value = "flotilla")]
     dir: PathBuf,
 
@@ -59,16 +63,18 @@ pub(super) struct InitFlags {
     #[arg(help_heading = "For production")]
     domain: Option<String>,
 
-    /// Run the application as one process, on this machine of --nodes. `all` runs it on each machine
+    /// Run the application as a single process at this address, which must be listed in --nodes.
+    /// `all` runs it on every machine
     #[arg(long, value_name = "ADDRESS", conflicts_with = "shared_state")]
     #[arg(help_heading = "For production")]
     app_on: Option<AppOn>,
 
-    /// The application's folders with data, such as db,uploads. They outlast deployments. Needs --app-on ADDRESS
+    /// The application's data directories, such as db,uploads. They are preserved across
+    /// deployments. Requires --app-on ADDRESS
     #[arg(long, value_name = "FOLDERS", help_heading = "For production")]
     data: Option<FolderNames>,
 
-    /// The application's folders with logs and caches. Each machine has its own
+    /// The application's directories for logs and caches. Each machine has its own copy
     #[arg(long, value_name = "FOLDERS", help_heading = "For production")]
     scratch: Option<FolderNames>,
 }
@@ -83,7 +89,7 @@ pub(super) enum Backend {
     Python,
     /// A backend that uses only the HTTP API. Each client needs a token
     Http,
-    /// A Rust program that contains the node
+    /// A Rust application that embeds the node
     Rust,
 }
 
@@ -127,7 +133,7 @@ pub(super) fn write_first_settings(backend: Backend) -> Result<(), Failure> {
         let dir = dir.display();
         let problem =
             format!("cannot write {SETTINGS_OF_INIT}, because ./{dir} is a file or a project");
-        return Err(format!("{problem}. Move it out of your application's folder").into());
+        return Err(format!("{problem}. Move it out of your application's directory").into());
     }
     let mut folder = Folder::open(dir)?;
     write_and_record_settings(&mut folder, &InitFlags::default(), backend)?;
@@ -180,7 +186,8 @@ fn choose_machines(
             Err(usage("--data and --scratch are for workers in Node.js or Python; leave them out"))
         }
         (None, None) if names_folders => Err(usage(
-            "--data and --scratch need --nodes and --domain. In development, all folders are writable",
+            "--data and --scratch need --nodes and --domain. In development, all directories are \
+             writable",
         )),
         (None, None) if flags.app_on.is_some() => Err(usage(
             "--app-on needs --nodes and --domain. In development, start your application only once",
@@ -189,7 +196,7 @@ fn choose_machines(
         (Some(_), None) => Err(usage("--nodes needs --domain, the name to which clients connect")),
         (None, Some(_)) => Err(usage("--domain needs --nodes, the addresses of the machines")),
         (Some(nodes), Some(_)) if last.is_none() && nodes.could_form_two_clusters() => {
-            Err(usage("so many new nodes could form two clusters; start with up to nine"))
+            Err(usage("this many new nodes could form two clusters; start with at most nine"))
         }
         (Some(nodes), Some(domain)) => {
             let app_on =

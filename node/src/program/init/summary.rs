@@ -15,7 +15,7 @@ use crate::program::terminal::program_name;
 const RECOVERY: &str = "\
 Recovery is on, so a client that reconnects misses no emit. It adds an argument to each event, and a
 returning client keeps its id and rooms. Both can break ordinary code, also in JavaScript: check yours
-with docs/guides/connection-state-recovery.md#checklist. Recovery does not work beside a kept Redis adapter.
+with docs/guides/connection-state-recovery.md#checklist. Recovery does not work while you keep a Redis adapter.
 To leave it out, add --no-recovery.";
 
 const NO_RECOVERY: &str = "\
@@ -24,8 +24,8 @@ Recovery is off, so a client that reconnects gets a new socket, and misses the e
 const TURN_ON: &str = "To turn it on, check your code with docs/guides/connection-state-recovery.md#checklist, and add --recovery.";
 
 const STANDBYS: &str = "\
-One worker serves. When it stops or fails, a standby exits and starts again with the current data.
-Each machine has its own files, so keep that data in a database elsewhere: docs/guides/stateful-and-single-process-apps.md.";
+One worker serves all clients. When it stops or fails, a standby restarts to load the current data, and takes over.
+Each machine has its own files, so keep that data in an external database: docs/guides/stateful-and-single-process-apps.md.";
 
 /// Returns paragraphs. `before` has the machines of the last run.
 pub(super) fn describe(
@@ -43,7 +43,7 @@ pub(super) fn describe(
     for name in folder.record.files.keys() {
         if folder.path(&format!("{name}.new")).exists() {
             parts.push(format!(
-                "Kept {name}, because you have edited it. Take over the changes from {name}.new, \
+                "Kept {name}, because you have edited it. Merge the changes from {name}.new, \
                  delete that file, and run init again."
             ));
             parts.extend(merged_settings(folder).filter(|_| name == SETTINGS));
@@ -103,8 +103,8 @@ fn merged_settings(folder: &Folder) -> Option<String> {
     let proposal = shell_path(folder, &format!("{SETTINGS}.new"));
     (folder.read(MERGED_SETTINGS).ok()?? == expected.as_bytes()).then(|| {
         format!(
-            "{MERGED_SETTINGS} has your text and the block for recovery. To take it over:\n  \
-             mv {from} {to} && rm {proposal}"
+            "{MERGED_SETTINGS} contains your settings and the new [recovery] section. To use \
+             it:\n  mv {from} {to} && rm {proposal}"
         )
     })
 }
@@ -150,7 +150,8 @@ fn production(
     if folder.written.iter().any(|name| name == SECRETS) {
         parts.push(format!(
             "The secrets in {SECRETS} are new. Git ignores them, so keep a copy in a safe place. \
-             A cluster\nthat runs already needs its own, which are in /etc/flotilla.env there."
+             A cluster\nthat is already running needs its existing secrets, which are in \
+             /etc/flotilla.env on its machines."
         ));
     }
     if !settings.auth.is_on() && files::secret(folder, TOKEN_SECRET).is_ok_and(|it| it.is_some()) {
@@ -193,12 +194,12 @@ fn installation(folder: &Folder, nodes: &Nodes) -> String {
     let deploy = script(folder, "deploy");
     let addresses = nodes.list(" ", |it| it.to_string());
     format!(
-        "This installs all machines, with the application in the folder. ssh must reach their \
+        "This installs all machines, with the application in the generated directory. ssh must reach their \
          private addresses:\n  \
          for N in {addresses}; do {copy} $N && ssh root@$N bash flotilla/install || break; done\n\
          `{deploy}` runs such a loop for you.\n\
          Later, `{deploy} --keep-app` applies changed files, and keeps the running application.\n\
-         For further tasks, see docs/operations/deploying-with-systemd.md#routine-tasks."
+         For other tasks, see docs/operations/deploying-with-systemd.md#routine-tasks."
     )
 }
 
@@ -231,7 +232,7 @@ fn missing_files(
             ),
         ],
         Backend::Http => &[],
-        Backend::Rust => &[("program", "your program, built for the machines")],
+        Backend::Rust => &[("program", "your binary, built for the machines")],
     });
     files.retain(|(name, _)| !folder.path(name).is_file() && names_in(name).is_empty());
     if !names_in("").iter().any(|name| name.starts_with("flotilla_") && name.ends_with(".deb")) {

@@ -104,7 +104,7 @@ impl Application {
             }
             if start.elapsed() >= limit {
                 let seconds = limit.as_secs();
-                warn(&format!("killing the application, which has not stopped in {seconds} s"));
+                warn(&format!("killing the application, which has not stopped within {seconds} s"));
                 return self.kill().await;
             }
             tokio::select! {

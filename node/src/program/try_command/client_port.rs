@@ -64,7 +64,7 @@ async fn pass_on(
     } else if let Some(application) = connect_to_application(cluster).await {
         application
     } else {
-        let text = "The application has no open HTTP port, or is no worker yet.\n";
+        let text = "The application has no open HTTP port, or has not connected as a worker yet.\n";
         let response = Response::builder().status(StatusCode::SERVICE_UNAVAILABLE);
         return Ok(response.body(Either::Right(text.into()))?);
     };

@@ -187,7 +187,7 @@ pub(super) fn node_settings(
     settings.check().inspect_err(|_| print_warnings(&settings.warnings()))?;
     let config = settings.into_config();
     if !config.base.apps.contains(&App::Gateway) {
-        return Err("the setting apps lacks gateway, so the nodes would accept no worker. \
+        return Err("the setting apps lacks gateway, so the nodes would not accept workers. \
                     Remove that setting, or add gateway to it"
             .into());
     }
@@ -270,7 +270,7 @@ fn node_arguments(count: usize) -> Result<Vec<OsString>, Failure> {
 fn bind(setting: &'static str, address: SocketAddr) -> Result<Port, Failure> {
     Port::bind(setting, address).map_err(|error| match error {
         StartError::Listen { source, .. } if source.kind() == io::ErrorKind::AddrInUse => format!(
-            "port {} is in use. Stop the program that has it, such as another `flotilla try`.\n\
+            "port {} is in use. Stop the process that is using it, such as another `flotilla try`.\n\
              Or set another port: {}",
             address.port(),
             other_port(setting, address)

@@ -46,12 +46,12 @@ const PYTHON_COMMANDS: [&str; 13] = [
 const PYTHON_FILES: [&str; 3] = ["pyproject.toml", "requirements.txt", "Pipfile"];
 
 const INSTALL_FOR_NODE: &str = "\
-the package @flotilla/socket.io is not installed in this folder or above it.
-Run this command in the folder of your application. To install the package there, run
+the package @flotilla/socket.io is not installed in this directory or any parent directory.
+Run this command in your application's directory. To install the package there, run
 `make try APP=FOLDER` in Flotilla's repository, or `npm install ./flotilla-socket.io-*.tgz`";
 
 const INSTALL_FOR_PYTHON: &str = "\
-the package flotilla-worker is not installed for the Python of this command.
+the package flotilla-worker is not installed for the Python interpreter that this command uses.
 Activate the virtual environment of your application. With uv, write `uv run flotilla try ...`.
 To install the package, run `make try APP=FOLDER` in Flotilla's repository, or
 `pip install \"$(echo ./flotilla_worker-*.whl)[socketio]\"`";
@@ -256,7 +256,7 @@ fn mistake_in(name: &OsStr) -> Option<&'static str> {
     if find_program(name).is_some() {
         None
     } else if text.contains('=') {
-        Some("Put variables before `flotilla try`")
+        Some("Put environment variables before `flotilla try`")
     } else if text.contains(' ') && !Path::new(name).exists() {
         Some("Leave out the quotes around the command")
     } else {

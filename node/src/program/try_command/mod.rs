@@ -49,9 +49,9 @@ Examples:
   npx flotilla try npm test
   flotilla try pytest
 
-The nodes read flotilla/settings.toml. If that file is missing, this command writes it.
-They also take the application's path, parser and recovery, unless that file sets them.
-Ctrl-C or the application's exit stops everything. The exit code is the application's.";
+The nodes read flotilla/settings.toml. If that file is missing, this command creates it.
+The nodes also adopt your server's path, parser and recovery options, unless that file sets them.
+Everything stops when you press Ctrl-C or the application exits. This command returns the application's exit code.";
 
 // A doc comment would become the command's help text.
 #[derive(clap::Args)]
@@ -129,8 +129,8 @@ async fn run_tests(
     let status = tests.stop(stop, signals).await?;
     if status.success() && !nodes.was_asked() {
         report::warn(
-            "no test has used Flotilla, because no process of the command has asked for a node. \
-                      Your test runner must pass on NODE_OPTIONS and the variables FLOTILLA_*",
+            "no test has used Flotilla, because none of the command's processes requested a node. \
+             Your test runner must pass on the environment variables NODE_OPTIONS and FLOTILLA_*",
         );
     }
     Ok(system::shell_exit_code(status))

@@ -32,18 +32,18 @@ const PORT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const STILL_WAITING: &str = "still waiting for a worker. If your server has started already:";
 
 const CURE_FOR_NODE: &str = "\
-  Make this the first line of its entry file. Bun, Deno, pm2, Yarn 4 and Turborepo can need it:
+  Make this the first line of its entry file. Bun, Deno, pm2, Yarn 4 and Turborepo may need this line:
       import \"@flotilla/socket.io/register\";      or: require(\"@flotilla/socket.io/register\");
   If you bundle the server, mark socket.io as external. Your launcher must pass FLOTILLA_URL on.";
 
 const CURE_FOR_PYTHON: &str = "\
-  The command must serve an application of python-socketio or Flask-SocketIO. Without a web server,
-  call sio.start(). Your launcher must pass the variables FLOTILLA_* on.";
+  The command must serve a python-socketio or Flask-SocketIO application. Without a web server,
+  call sio.start(). Your launcher must pass on the environment variables FLOTILLA_*.";
 
 const CURE_FOR_DETACHING: &str = "\
-  A launcher that detaches, such as pm2, cannot run here. Remove what it still runs (`pm2 delete NAME`),
-  and give the command of the server itself, as in `flotilla try node server.js`.
-  Or start your launcher beside `flotilla dev`.";
+  A launcher that detaches, such as pm2, cannot run here. Remove the processes that it left running (`pm2 delete NAME`),
+  and pass the server's own command, as in `flotilla try node server.js`.
+  Or run your launcher alongside `flotilla dev`.";
 
 pub(super) fn say(text: &str) {
     // The application is of use without a reader, too.
@@ -99,7 +99,7 @@ async fn wait_for_plain_server(mut tree: ProcessTree) -> String {
             }
             if age >= PATIENCE && probed.insert(port) && serves_socket_io(port).await {
                 return format!(
-                    "your application is NOT on Flotilla so far: it serves Socket.IO at port \
+                    "your application is NOT on Flotilla yet: it serves Socket.IO on port \
                      {port}, but no worker has connected."
                 );
             }
@@ -132,8 +132,8 @@ async fn first_own_worker(cluster: &Cluster, tree: &ProcessTree) -> String {
                 return node;
             };
             warn(&format!(
-                "process {pid} is a worker of these nodes, but this command has not started it. \
-                 Stop it, or it takes clients of your application"
+                "process {pid} is a worker of these nodes, but this command did not start it. \
+                 Stop that process, or it will serve some of your application's clients"
             ));
             strangers.insert(name);
         }
@@ -143,11 +143,11 @@ async fn first_own_worker(cluster: &Cluster, tree: &ProcessTree) -> String {
 
 pub(super) fn show_options(options: &str) {
     if options.is_empty() {
-        return say("\nThe nodes start again, without the application's previous options.\n");
+        return say("\nRestarting the nodes without the application's previous options.\n");
     }
     say(&format!(
-        "\nThe nodes start again with the options of your application. For production, add them \
-         to {SETTINGS_OF_INIT},\nwith the values that they have there:\n\n{}\n",
+        "\nRestarting the nodes with your application's options. For production, add them \
+         to {SETTINGS_OF_INIT},\nwith their production values:\n\n{}\n",
         options.trim_end()
     ));
 }
@@ -173,7 +173,8 @@ pub(super) async fn greet(cluster: &Cluster, node: &str) {
     let node = nodes.find(|it| it.member.name == node).unwrap_or(&cluster.nodes[0]);
     let kill = node.kill_command();
     let seconds = RESTART_DELAY.as_secs();
-    let effect = format!("crashes a node. Clients reconnect, and it returns after {seconds} s");
+    let effect =
+        format!("crashes a node. Clients reconnect, and the node restarts after {seconds} s");
     rows.push(("Try it", format!("{kill}   {effect}")));
     let rows: String = rows.iter().map(|(name, text)| format!("  {name:10}{text}\n")).collect();
     say(&format!("\nYour application now runs on Flotilla. Ctrl-C stops it.\n{rows}"));
@@ -198,12 +199,12 @@ pub(super) fn explain_failure(status: ExitStatus, was_stopped: bool) {
         format!("{verdict}: no worker has connected")
     } else if status.success() {
         format!(
-            "{verdict}: the command has exited before a worker connected.\n  \
-             Check that its own port is free. Express 5 can exit without an error if it is not.\n  \
-             {CURE_FOR_DETACHING}"
+            "{verdict}: the command has exited before a worker connected.\n  Check that the \
+             application's port is free. Express 5 can exit without an error if the port is in \
+             use.\n  {CURE_FOR_DETACHING}"
         )
     } else {
-        format!("{verdict}: the command has failed ({status}). Its own output has the cause.")
+        format!("{verdict}: the command has failed ({status}). See its output for the cause.")
     });
 }
 

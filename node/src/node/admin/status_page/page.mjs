@@ -756,12 +756,12 @@ async function fetchStatus() {
   const signal = AbortSignal.timeout(TIMEOUT_MS);
   try {
     const response = await fetch(STATUS_URL, { signal, cache: "no-store", redirect: "error" });
-    if (!response.ok) return `The request for the status got HTTP ${response.status}`;
+    if (!response.ok) return `The status request failed with HTTP ${response.status}`;
     const status = await response.json();
     const lists = ["members", "problems", "warnings", "workers", "workers_unknown"];
     return lists.every((list) => Array.isArray(status[list])) ? status : "The response is not a status";
   } catch (error) {
-    if (signal.aborted) return `The request for the status got no response within ${TIMEOUT_MS / 1000} s`;
+    if (signal.aborted) return `The status request got no response within ${TIMEOUT_MS / 1000} s`;
     return error instanceof SyntaxError ? "The response is not a status" : "The connection has failed";
   }
 }

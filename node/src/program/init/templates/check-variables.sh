@@ -34,7 +34,7 @@ function read_quoted(text,    at, char) {
 }
 BEGIN {
     move_comment = "Put the comment on its own line, or the value in single quotes: NAME='one # two'"
-    kept = "warning: unlike the loaders of .env files, systemd keeps \\n and ${NAME} as they are. Write the value itself"
+    kept = "warning: unlike dotenv libraries, systemd keeps \\n and ${NAME} as they are. Write the value itself"
 }
 { sub(/\r$/, "") }
 quote != "" { read_quoted($0); next }

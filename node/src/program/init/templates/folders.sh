@@ -33,7 +33,7 @@ bring_data() {
             ! has_files "app/$name" || say "keeping the data in $app_home/$name. The files in app/$name do not replace it"
         elif [[ -n $installed_on && $installed_on != "$app_on" && $installed_on != 'each machine' ]]; then
             fail "the application moves from $installed_on, but $address lacks $app_home/$name." \
-                "Copy that folder, or restore your backup. To start without data, create the folder"
+                "Copy that directory, or restore your backup. To start without data, create an empty directory"
         elif has_files "$source"; then
             fill_folder "$name" "$source" || fail "cannot copy $source to $app_home/$name"
             say "copied $source to $app_home/$name. Later deployments keep that data"
@@ -47,7 +47,7 @@ prepare_folders() {
     for name in "${app_folders[@]}"; do
         place=$1/app/$name
         [[ $(realpath --canonicalize-missing "$place") == "$(realpath "$1")/app/$name" && ! -f $place && ! -L app/$name && ! -f app/$name ]] ||
-            fail "app/$name is a file or has a link in its path. Make it a folder, because --data or --scratch names it"
+            fail "app/$name is a file or has a symbolic link in its path. Make it a directory, because --data or --scratch names it"
         mkdir -p "$place"
     done
     # Files that root has restored from a backup become the application's, too.

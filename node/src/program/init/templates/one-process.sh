@@ -87,5 +87,5 @@ place_app() {
 wait_for_first_worker() {
     if $had_cluster || ! $is_complete || [[ -n $installed_on ]] || ! responds "$app_on" /healthz; then return 0; fi
     within "$patience" workers_are 'length > 0' ||
-        fail "the application is no worker after $patience s. $start_advice on $app_on"
+        fail "the application has not connected as a worker after $patience s. $start_advice on $app_on"
 }

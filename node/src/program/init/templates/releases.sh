@@ -13,7 +13,7 @@ app_files=(/etc/flotilla/app.env /etc/systemd/system/flotilla-app.service)
 app_folders=()
 # shellcheck source=/dev/null
 [[ ! -e folders.sh ]] || source ./folders.sh
-start_advice="Does start load Flotilla's package? If the application writes to its own folder, name those folders with \
+start_advice="Check that the start script loads Flotilla's package. If the application writes inside its own directory, list those directories with \
 flotilla init --data for data, or --scratch for logs and caches. See journalctl -u flotilla-app"
 # These lines belong to the cluster, not to a release. A rollback must not restore a revoked key or a removed machine.
 cluster_lines='^(Environment=)?FLOTILLA_(PUSH_)?(KEY|URL)=|^Environment=FORWARDED_ALLOW_IPS='
@@ -22,14 +22,14 @@ check_application() {
     local link
     # A carriage return does no harm in a comment, and an installed script may work in spite of others.
     if grep -qE $'^(#!)?[^#]*\r' start && ! cmp --silent start /opt/flotilla/current/start; then
-        fail "start has a carriage return, as in the line ends of Windows. Save it with LF. Nothing was replaced"
+        fail "start has a carriage return, probably from Windows line endings. Save it with LF line endings. Nothing was replaced"
     fi
     sh -n start || fail "start must be a shell script"
     if [[ -d app/node_modules/.bin && -n $(find app/node_modules/.bin -type f -print -quit) ]]; then
-        say "warning: app/node_modules/.bin has files in place of links, so its commands may fail. Use the script deploy, not scp -r" >&2
+        say "warning: app/node_modules/.bin has files instead of symbolic links, so its commands may fail. Use the script deploy, not scp -r" >&2
     fi
     link=$(find app/ -xtype l -print -quit)
-    [[ -z $link ]] || say "warning: the link $link leads nowhere on this machine. Copy its target into app/" >&2
+    [[ -z $link ]] || say "warning: the link $link is broken on this machine. Copy its target into app/" >&2
     if [[ $backend == node && -e app/package.json ]]; then
         warn_of_engines
         warn_of_lock_file
@@ -57,7 +57,7 @@ const range = process.argv[2].replace(/([^\s|]+) +- +/g, ">=$1 <=").replace(/([<
 process.exitCode = range.split("||").some((comparisons) => comparisons.split(/\s+/).every(fits)) ? 0 : 1;
 END
         say "warning: app/package.json asks for Node.js $range, but this machine has $(node --version)." \
-            "Install yours on each machine, as /usr/local/bin/node" >&2
+            "Install that version on each machine, as /usr/local/bin/node" >&2
 }
 
 warn_of_lock_file() {
@@ -67,7 +67,7 @@ warn_of_lock_file() {
     for file in pnpm-lock.yaml yarn.lock bun.lock bun.lockb deno.lock; do
         [[ ! -e app/$file ]] || versions="those in $file"
     done
-    say "warning: app/ has no package-lock.json, so npm can install other versions than $versions." \
+    say "warning: app/ has no package-lock.json, so npm can install versions other than $versions." \
         "Add that file, or copy node_modules into app/. See docs/operations/deploying-with-systemd.md" >&2
 }
 
@@ -123,7 +123,7 @@ install_dependencies() {
 
 advice_on_hashes() {
     grep -q -e --hash= app/requirements.txt || return 0
-    echo ". If one line has a hash, pip needs one in each. With uv, export the file with --no-hashes"
+    echo ". If one line has a hash, pip needs one in every line. With uv, export the file with --no-hashes"
 }
 
 # The machines have the .deb, so app/ lacks the node's packages for development. npm would call them corrupted.
@@ -248,18 +248,18 @@ replace_app() {
         $is_complete || return 0
         record_good_release
         within 5 listens 3000 ||
-            say "warning: the application does not listen at $address on port 3000, so HAProxy sends it no pages" >&2
+            say "warning: the application does not listen at $address on port 3000, so HAProxy sends it no HTTP requests" >&2
         return 0
     fi
     local waited=$((SECONDS - began < patience ? SECONDS - began : patience))
-    say "the application is no worker after $waited s. $start_advice" >&2
+    say "the application has not connected as a worker after $waited s. $start_advice" >&2
     is_release $good/release || exit 1
     # With --app-only, a new key may be the fault. Otherwise, the node may no longer accept the old one.
     if [[ $task == --app-only ]]; then cp $good/{app.env,flotilla-app.service} "$stage/"; else stage_record $good; fi
     start_app "$(readlink $good/release)" "$stage/app.env" "$stage/flotilla-app.service" ||
-        fail "went back to the last release on $address, but that is no worker either. See flotilla status"
+        fail "rolled back to the last release on $address, but it has not connected as a worker either. See flotilla status"
     delete_unused_releases
-    fail "went back to the last good release on $address"
+    fail "rolled back to the last good release on $address"
 }
 
 # Writes the files of a record into $stage, with the cluster's lines of the installed files.
@@ -280,13 +280,13 @@ roll_back() {
     adopt_running_release
     if [[ -n $1 ]]; then
         if has_id $good "$1"; then record=$good; fi
-        has_id $record "$1" || fail "$address does not have the release $1. Put that version into your folder, and deploy it"
+        has_id $record "$1" || fail "$address does not have the release $1. Put that version into your deployment directory, and deploy it"
     elif ! has_id $good "$(installed_id)"; then
         record=$good
     fi
-    is_release $record/release || fail "$address has no earlier release. Put that version into your folder, and deploy it"
+    is_release $record/release || fail "$address has no earlier release. Put that version into your deployment directory, and deploy it"
     if has_id $record "$(installed_id)" && is_release_ready; then
-        say "$address runs the earlier release already"
+        say "$address is already running the earlier release"
         return 0
     fi
     release=$(readlink $record/release) is_going_back=true
@@ -296,7 +296,7 @@ roll_back() {
     else
         local program=$release/program node_directory=$release/app flags=(--config=/etc/flotilla/{cluster,settings,machine}.toml)
         run_node /etc/flotilla.env "${flags[@]}" --check-config ||
-            fail "the earlier program cannot start with the installed settings. Nothing was replaced"
+            fail "the earlier binary cannot start with the installed settings. Nothing was replaced"
         check_quorum
         restart_node
         wait_for_node
