@@ -179,7 +179,7 @@ fn each_form_of_program_has_push_and_tokens_takes_new_keys_and_drains() {
         assert!(has_token(KEY) && !has_token(&new_key), "{form}");
         program.write_settings(&with_push(&new_key));
         node.signal(Signal::HUP);
-        node.read_until("reload has ended");
+        node.read_until("reload has finished");
         assert!(!has_token(KEY) && has_token(&new_key), "{form}");
         node.signal(Signal::TERM);
         node.read_until("draining");
@@ -196,7 +196,7 @@ fn key_from_an_own_flag_counts_and_outlasts_a_reload() {
     node.read_until("node is up");
     assert!(program.gives_token_for(&own_key) && !program.gives_token_for(KEY));
     node.signal(Signal::HUP);
-    node.read_until("reload has ended");
+    node.read_until("reload has finished");
     assert!(program.gives_token_for(&own_key) && !program.gives_token_for(KEY));
 }
 
@@ -281,7 +281,7 @@ fn program_with_own_parser_starts_no_node_in_place_of_a_command() {
         &["recover", data[0], data[1]],
     ] {
         let (code, output) = program.run(args);
-        let refusal = format!("{}: this program does not carry out this command", args[0]);
+        let refusal = format!("{}: this binary does not support this command", args[0]);
         assert!(code == 1 && output.contains(&refusal), "{args:?}: {output}");
     }
     assert!(!program.path("data").exists());

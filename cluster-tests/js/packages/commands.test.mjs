@@ -102,7 +102,7 @@ test("through the launcher, SIGHUP does not stop a node, SIGTERM drains it, and 
   const node = await startNode(t, [LAUNCHER], "20s");
   const length = node.output.length;
   node.child.kill("SIGHUP");
-  await until("a reload", () => node.output.slice(length).includes("reload has ended"), () => node.output.slice(length));
+  await until("a reload", () => node.output.slice(length).includes("reload has finished"), () => node.output.slice(length));
   assert.ok(await node.isReady());
   node.child.kill("SIGTERM");
   await until("the drain", async () => !(await node.isReady()));

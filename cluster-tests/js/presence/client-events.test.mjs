@@ -211,7 +211,7 @@ test("a backend that misbehaves gives no ack, and is named once for each change"
     // This event may wait for a whole timeout. Its own time starts with its request.
     assert.equal(await within(way, client.emitWithAck("say", "well")), undefined);
     assert.equal(await counted(node, "failed"), 2 * at + 2);
-    await until("the line of the recovery", () => lines("answers events of clients again") === at + 1, () => node.output);
+    await until("the line of the recovery", () => lines("handles client events again") === at + 1, () => node.output);
     assert.equal(lines(`WARN.*${way}`), 1, node.output);
   }
   assert.deepEqual([acks, lines("^forged")], [[], 0]);

@@ -68,7 +68,7 @@ test("on three nodes with push", async (t) => {
   }
 
   await t.test("explain says why push would refuse a body, and takes as many rooms as push", async () => {
-    await explains({ ...note(USER, 1), except: ["news"] }, "7", /push refuses this body: except: unknown field/);
+    await explains({ ...note(USER, 1), except: ["news"] }, "7", /the HTTP API rejects this body: except: unknown field/);
     const rooms = Array.from({ length: 100_000 }, (_, at) => `room:${at}`);
     const body = JSON.stringify({ to: JSON.stringify({ rooms: [...rooms.slice(1), "news"] }) });
     const headers = { authorization: `Bearer ${TOKEN}` };

@@ -213,7 +213,7 @@ test("a public key is no secret in any of its forms, but a private key is one", 
   const outputFor = async (secret) => (await check(authWith("secrets", [secret]), sign({ sub: "7" }, Buffer.from(secret), { alg: "HS256" }))).output;
   const text = pem(RSA.publicKey);
   for (const secret of [text, text.replaceAll("\n", "\\n"), btoa(text), text.replace(/-----.*|\n/g, ""), JSON.stringify(RS256)]) {
-    assert.match(await outputFor(secret), /auth.secrets.*has a public key/);
+    assert.match(await outputFor(secret), /auth.secrets.*contains a public key/);
   }
   assert.match(await outputFor(pem(RSA.privateKey, "pkcs8").trim()), /^user:/m);
 });
@@ -259,7 +259,7 @@ test("a key set that does not load shows in the status, and is not asked for bef
   });
   const [node] = await start(t, 1, { "auth.jwks": `http://127.0.0.1:${await listen(t, provider)}/keys`, "auth.issuer": "login", "auth.audience": "shop" });
   const client = open(t, node.url, { token: await sign(SHOP) });
-  await until("the problem", async () => /cannot load auth.jwks, and admits no token.*503.*600 s/.test((await node.status()).problems));
+  await until("the problem", async () => /cannot load auth.jwks, and rejects all tokens.*503.*600 s/.test((await node.status()).problems));
   // A slow machine makes this time only longer.
   assert.ok(asked[1] - asked[0] >= 5000);
   const gauges = () => Promise.all(["flotilla_jwks_failing", "flotilla_jwks_keys"].map((name) => node.metric(name)));

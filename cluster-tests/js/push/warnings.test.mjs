@@ -54,7 +54,7 @@ test("a URL or a path as a secret is an error", () => {
     for (const secret of ["https://login.example.com/.well-known/jwks.json", "/run/secrets/flotilla_signing_secret"]) {
       const { status, output } = checkConfig({ ...needed, [key]: secret });
       assert.equal(status, 2, output);
-      assert.match(output, new RegExp(`${key}: has a URL or a file's path`));
+      assert.match(output, new RegExp(`${key}: contains a URL or a file path`));
       assert.ok(!output.includes(secret), output);
     }
   }
@@ -76,7 +76,7 @@ test("each secret that the manual shows is refused", () => {
   for (const [, sample] of samples) {
     const { status, output } = checkConfig({ "session.secrets": sample });
     assert.equal(status, 2, sample);
-    assert.match(output, /has a sample/, sample);
+    assert.match(output, /contains a sample/, sample);
   }
 });
 
@@ -88,7 +88,7 @@ test("warnings about settings change the verdict of --check-config", () => {
     "auth.secrets": "s".repeat(32),
     "auth.audience": "web,ios",
   });
-  assert.match(output, /beyond loopback.*has a comma.*see the warnings\n$/s);
+  assert.match(output, /non-loopback address.*has a comma.*see the warnings\n$/s);
 });
 
 test("a variable that resembles a setting changes the verdict of --check-config", () => {
@@ -113,8 +113,8 @@ test("a node logs doubtful settings, the logins of admins, and tokens without a 
   const logged = (pattern) => node.until(String(pattern), () => node.output.match(pattern));
   const { status, output } = checkConfig(settings);
   assert.equal(status, 0, output);
-  assert.match(output, /password: has quotes/);
-  await logged(/password: has quotes/);
+  assert.match(output, /password: contains quotes/);
+  await logged(/password: contains quotes/);
 
   await connect(t, node, { sub: "7", login: "a" });
   assert.doesNotMatch(node.output, /lacks the claim/);

@@ -55,7 +55,7 @@ impl Backbone {
             let served = net::serve(incoming, routes, stop.clone().cancelled_owned());
             let serving = async move {
                 if let Err(error) = served.await {
-                    warn!(%error, "gRPC services have ended");
+                    warn!(%error, "the gRPC services have stopped");
                 }
             };
             tasks.spawn_on(serving, raft.handle());

@@ -293,7 +293,7 @@ impl Cluster {
         let filter = filter.with_user_twin(true);
         let Some(hint) = filter.rounding_hint() else { return filter };
         if WARNINGS.admit("filter") {
-            warn!(%hint, "a session filter has a large number");
+            warn!(%hint, "a session filter has a number that JavaScript may have rounded");
         }
         filter.exact(true)
     }

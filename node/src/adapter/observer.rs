@@ -57,7 +57,7 @@ pub(crate) enum EventProblem<'a> {
 impl EventProblem<'_> {
     /// In place of the error of a decoder, which quotes the client's data.
     pub(crate) const BAD_ARGUMENTS: Self =
-        Self::Failed("the arguments do not fit the handler's parameters");
+        Self::Failed("the arguments do not match the handler's parameters");
 }
 
 /// A CONNECT or a recovery that was refused.

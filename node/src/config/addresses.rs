@@ -71,8 +71,8 @@ fn host_and_port(
             _ if number == usual_port => true,
             _ => {
                 return Err(format!(
-                    "{text} can be read in two ways; write [{host}]:{port}, or [{text}] if \
-                     {port} is not the port"
+                    "{text} is ambiguous; write [{host}]:{port}, or [{text}] if {port} is not the \
+                     port"
                 ));
             }
         },

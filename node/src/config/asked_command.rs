@@ -30,8 +30,8 @@ pub(super) fn note(args: &Args) {
 /// Fails if the process was asked for something else than a node.
 pub(crate) fn refuse_if_asked_for_command() -> Result<(), ConfigError> {
     let Some(asked) = *ASKED.locked_despite_panics() else { return Ok(()) };
-    let problem = "this program does not carry out this command, and starts no node in its place; \
-                   use the program flotilla, or let this one call flotilla::main";
+    let problem = "this binary does not support this command; use the flotilla binary, or call \
+                   flotilla::main from this one";
     let place = "the command line".to_owned();
     Err(ConfigError::Setting { place, key: asked.to_owned(), problem: problem.to_owned() })
 }

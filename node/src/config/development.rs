@@ -21,7 +21,7 @@ const SECRETS_DIR: &str = "secrets";
 const TOKEN_SECRET: &str = "token-secret";
 const ADMIN_PASSWORD: &str = "admin-password";
 pub(crate) const SETTINGS_OF_INIT: &str = "flotilla/settings.toml";
-const PLACE: &str = "the command dev";
+const PLACE: &str = "the dev command";
 
 /// Also says why a request or a client was refused, and why a connection has ended.
 const LOG_FILTER: &str =
@@ -82,7 +82,7 @@ impl SettingsReport {
         let own = Self::read_files(args, files, Reader::Node)?;
         let lacks = |key: &str| !own.given.contains(key);
         if flags.no_workers && !lacks("apps") && !own.config.has_push_app() {
-            let problem = "must have push for --no-workers; remove one of the two".to_owned();
+            let problem = "must include push for --no-workers; remove one of the two".to_owned();
             return Err(own.places.error(SettingProblem { key: "apps".to_owned(), problem }));
         }
         let dir = own.dev_dir().join(SECRETS_DIR);

@@ -29,7 +29,7 @@ pub(super) fn problem(key: &str, kind: &Kind) -> String {
     match kind {
         Kind::UnknownField(_, expected) => unknown_key(key, expected),
         Kind::UnknownVariant(found, expected) => {
-            format!("{found:?} is none of {}", expected.join(", "))
+            format!("{found:?} is not one of {}", expected.join(", "))
         }
         Kind::InvalidType(found, expected) | Kind::InvalidValue(found, expected) => {
             let fix = if lacks_quotes(kind) { "; put it in quotes" } else { "" };
@@ -55,7 +55,7 @@ pub(super) fn unknown_key(key: &str, names: &[&str]) -> String {
     let section = key.rsplit_once('.').map_or("", |(section, _)| section);
     let secrets = names.iter().filter(|name| setting::is_secret(&format!("{section}.{name}")));
     let files: String = secrets.map(|name| format!(", {name}_file")).collect();
-    format!("unknown key; there are {}{files}", names.join(", "))
+    format!("unknown key; expected one of {}{files}", names.join(", "))
 }
 
 /// Whether a key needs a text, and has got a number or a boolean.

@@ -163,11 +163,11 @@ impl FullConfig {
         }
         auth.key_file_error().map_or(Ok(()), |problem| require(false, "auth.jwks", &problem))?;
         let problem =
-            "cannot be combined with session.sources, because a token says what the session is";
+            "cannot be combined with session.sources, because the token defines the session";
         require(!auth.is_on() || !base.session.is_on(), "auth.namespaces", problem)?;
         let problem = "push needs auth.namespaces, which it serves; the HTTP API alone needs only push.address";
         require(!self.has_push_app() || auth.is_on(), "apps", problem)?;
-        let problem = "push can be combined only with admin; beside another application, set only push.address";
+        let problem = "push can be combined only with admin; alongside another application, set only push.address";
         require(
             !self.has_push_app()
                 || base.apps.iter().all(|app| matches!(app, App::Push | App::Admin)),
@@ -178,7 +178,7 @@ impl FullConfig {
         require(
             self.base.gateway.placement.is_none() || has_gateway,
             "gateway.placement",
-            "needs the application gateway",
+            "needs the gateway application",
         )?;
         let is_level =
             self.base.engine.websocket_compression.is_none_or(|it| (1..=9).contains(&it.level));
@@ -205,13 +205,13 @@ fn check_development(config: &FullConfig) -> Result<(), SettingProblem> {
         ("push.address", config.push.address),
         ("cluster.address", base.cluster.address.parse().ok()),
     ];
-    let problem = "must be a loopback address such as 127.0.0.1, because a node for development \
-                   is not protected; start the node without dev to serve other machines";
+    let problem = "must be a loopback address such as 127.0.0.1, because a development node is \
+                   not protected; start the node without dev to serve other machines";
     for (key, address) in addresses {
         require(address.is_some_and(|it| it.ip().to_canonical().is_loopback()), key, problem)?;
     }
-    let problem = "must be empty, because a node for development joins no cluster; \
-                   dev --nodes 3 runs one on this machine";
+    let problem = "must be empty, because a development node does not join a cluster; dev --nodes \
+                   3 runs one on this machine";
     require(
         base.cluster.seeds.is_empty() || config.dev_member().is_some(),
         "cluster.seeds",

@@ -21,8 +21,8 @@ const SAMPLES: [&str; 9] = [
     "0e3f4a5b6c7d8e9f0a1b2c3d4e5f60718293a4b5",
 ];
 
-const WEBHOOK_SAMPLE: &str = "has a sample from the manual, which everybody can read; replace it \
-                              by whsec_ and the output of `flotilla secret`";
+const WEBHOOK_SAMPLE: &str = "contains a sample from the manual, which everybody can read; \
+                              replace it with whsec_ followed by the output of `flotilla secret`";
 
 impl FullConfig {
     /// The keys and problems of secrets that are published. The command `dev` may use them, because
@@ -46,8 +46,8 @@ impl FullConfig {
             ("session.secrets", has(&base.session.secrets)),
             ("webhook.secrets", has(&self.webhook.secrets)),
         ];
-        let problem = "has a sample from the manual, which everybody can read; replace it by \
-                       the output of `flotilla secret`";
+        let problem = "contains a sample from the manual, which everybody can read; replace it \
+                       with the output of `flotilla secret`";
         let counts = self.development.is_none();
         found.into_iter().filter(move |(_, holds)| *holds && counts).map(
             move |(key, _)| match key {
@@ -64,15 +64,16 @@ impl FullConfig {
             (
                 has(&self.auth.secrets),
                 "auth.secrets",
-                "has a URL or a file's path, which itself counts as the secret, so anybody who \
-                 guesses it can sign tokens; name public keys in auth.jwks, and a file with \
-                 secrets in auth.secrets_file",
+                "contains a URL or a file path, which would itself be used as the secret, so \
+                 anybody who guesses it can sign tokens; use auth.jwks for public keys, and \
+                 auth.secrets_file for a file with secrets",
             ),
             (
                 has(&self.base.session.secrets),
                 "session.secrets",
-                "has a URL or a file's path, which itself counts as the secret, so anybody who \
-                 guesses it can sign session ids; name a file with secrets in session.secrets_file",
+                "contains a URL or a file path, which would itself be used as the secret, so \
+                 anybody who guesses it can sign session ids; use session.secrets_file for a \
+                 file with secrets",
             ),
         ];
         problems.into_iter().filter_map(|(holds, key, problem)| holds.then_some((key, problem)))

@@ -24,8 +24,8 @@ fn is_set_up_by_init() -> bool {
 pub(crate) fn notice() -> Option<String> {
     is_set_up_by_init().then(|| {
         format!(
-            "these are not the settings of the installed node. For those, export the variables \
-             of {VARIABLES}, and add --config {}",
+            "these are not the settings of the installed node. To use those, export the \
+             environment variables in {VARIABLES}, and add --config {}",
             OF_INIT.join(" --config ")
         )
     })

@@ -44,7 +44,7 @@ impl LogConfig {
         let is_foreign =
             |part: &&str| FOREIGN_LEVELS.iter().any(|level| part.eq_ignore_ascii_case(level));
         if let Some(part) = directives.split(',').find(is_foreign) {
-            return Err(format!("{part:?} is none of error, warn, info, debug, trace, off"));
+            return Err(format!("{part:?} is not one of error, warn, info, debug, trace, off"));
         }
         EnvFilter::try_new(&directives).map(drop).map_err(|error| {
             format!("must be a filter such as info or warn,flotilla::raft=debug: {error}")
@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn levels_of_other_loggers_are_refused() {
         let error = check("info, Warning").unwrap_err();
-        assert_eq!(error, "\"Warning\" is none of error, warn, info, debug, trace, off");
+        assert_eq!(error, "\"Warning\" is not one of error, warn, info, debug, trace, off");
         assert!(check("flotilla=loud").unwrap_err().contains("expected one of"));
     }
 }

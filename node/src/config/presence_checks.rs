@@ -10,17 +10,17 @@ use crate::state::WATCH_ROOM;
 pub(super) fn check_presence(config: &FullConfig) -> Result<(), SettingProblem> {
     let PresenceConfig { rooms, keys, notify, .. } = &config.presence;
     for room in rooms {
-        let problem = format!("{room:?} must be a name, or a prefix with one * at its end");
+        let problem = format!("{room:?} must be a name, or a prefix followed by a single *");
         let is_pattern = !room.is_empty() && !room.strip_suffix('*').unwrap_or(room).contains('*');
         require(is_pattern, "presence.rooms", &problem)?;
-        let problem = format!("{room:?} is a room of watchers; write it without {WATCH_ROOM}");
+        let problem = format!("{room:?} is a watcher room; write it without {WATCH_ROOM}");
         require(!room.starts_with(WATCH_ROOM), "presence.rooms", &problem)?;
     }
     let problem = "needs presence.rooms, such as [\"user:*\"]";
     require(!rooms.is_empty() || notify.is_none(), "presence.notify", problem)?;
     require(!rooms.is_empty() || keys.is_empty(), "presence.keys", problem)?;
     let problem =
-        "application needs workers or a hook in Rust; with apps = [\"push\"], use webhook";
+        "\"application\" needs workers or a hook in Rust; with apps = [\"push\"], use webhook";
     let is_for_application = *notify == Some(PresenceNotify::Application);
     require(!is_for_application || !config.has_push_app(), "presence.notify", problem)?;
     check_webhook(config)
@@ -31,8 +31,8 @@ impl FullConfig {
     pub(crate) fn presence_warning(&self) -> Option<(&'static str, &'static str)> {
         let has_template =
             self.presence.rooms.iter().any(|it| it.contains('{') && it.contains('}'));
-        let problem =
-            "takes no templates, so braces are part of the name; write a prefix, as user:*";
+        let problem = "does not support templates, so braces are part of the name; write a prefix, such as \
+             user:*";
         has_template.then_some(("presence.rooms", problem))
     }
 }
@@ -46,20 +46,21 @@ fn check_webhook(config: &FullConfig) -> Result<(), SettingProblem> {
     };
     let problem = "must be a URL such as https://shop.example/flotilla";
     require(read_url(url).is_some(), "webhook.url", problem)?;
-    let problem = "would get no request; set presence.notify = \"webhook\", or webhook.events";
+    let problem = "would never be called; set presence.notify = \"webhook\", or webhook.events";
     require(is_notified || !events.is_empty(), "webhook.url", problem)?;
     let are_keys = !secrets.is_empty() && secrets.iter().all(|it| read_key(it).is_some());
-    let problem = "needs a secret, and each must be whsec_ and at least 24 bytes in base64; \
-                   `echo whsec_$(flotilla secret)` makes one";
+    let problem = "needs a secret, and each must be whsec_ and at least 24 bytes in base64; `echo \
+                   whsec_$(flotilla secret)` generates one";
     require(are_keys, "webhook.secrets", problem)?;
-    let problem = "needs apps = [\"push\"]; an application hears its clients itself";
+    let problem =
+        "needs apps = [\"push\"]; other applications receive client events in their own handlers";
     require(events.is_empty() || config.has_push_app(), "webhook.events", problem)?;
     for name in events {
         let is_reserved = check_event(&Payload::event(name, "", Vec::new())).is_err();
         let is_own = ["join", "leave"].contains(&&**name) || name.starts_with("flotilla:");
-        let problem = format!("{name:?} is an event of Socket.IO or of the node; use another name");
+        let problem = format!("{name:?} is reserved by Socket.IO or by the node; use another name");
         require(!is_reserved && !is_own, "webhook.events", &problem)?;
-        let problem = format!("{name:?} must be the whole name of an event, without *");
+        let problem = format!("{name:?} must be a complete event name, without *");
         require(!name.contains('*'), "webhook.events", &problem)?;
     }
     Ok(())
@@ -83,13 +84,13 @@ mod tests {
         for (settings, expected) in [
             (format!("{notified} {hook}"), "ok"),
             (format!("{push} {hook} webhook.events=say"), "ok"),
-            ("presence.rooms=a:*:b".into(), "one * at its end"),
+            ("presence.rooms=a:*:b".into(), "followed by a single *"),
             ("presence.rooms=presence:a".into(), "write it without presence:"),
             ("presence.notify=application".into(), "needs presence.rooms"),
             (notified.into(), "needs webhook.url"),
             (format!("{notified} webhook.url=shop.example {secret}"), "must be a URL"),
             (format!("{notified} webhook.url=http://a webhook.secrets=short"), "flotilla secret"),
-            (hook.clone(), "would get no request"),
+            (hook.clone(), "would never be called"),
             (format!("{hook} webhook.events=say"), "needs apps"),
             (format!("{push} {hook} webhook.events=join"), "use another name"),
             (format!("{push} {hook} webhook.events=*"), "without *"),

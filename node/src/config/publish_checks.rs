@@ -5,15 +5,15 @@ use crate::state::{USER_ROOM, WATCH_ROOM};
 
 pub(super) fn check_publish(events: &[String], rooms: &[String]) -> Result<(), SettingProblem> {
     for name in events {
-        let problem = format!("{name:?} must be the whole name of an event, without *");
+        let problem = format!("{name:?} must be a complete event name, without *");
         require(!name.is_empty() && !name.contains('*'), "publish.events", &problem)?;
     }
     for room in rooms {
         let prefix = room.strip_suffix('*');
-        let problem = format!("{room:?} must be a name, or a prefix with one * at its end");
+        let problem = format!("{room:?} must be a name, or a prefix followed by a single *");
         let is_pattern = !room.is_empty() && !prefix.unwrap_or(room).contains('*');
         require(is_pattern, "publish.rooms", &problem)?;
-        let problem = format!("{room:?} is a room of watchers; write it without {WATCH_ROOM}");
+        let problem = format!("{room:?} is a watcher room; write it without {WATCH_ROOM}");
         require(!room.starts_with(WATCH_ROOM), "publish.rooms", &problem)?;
         let problem = format!("{room:?} matches nothing: a prefix never matches a user's room");
         require(!prefix.is_some_and(|it| it.starts_with(USER_ROOM)), "publish.rooms", &problem)?;
@@ -32,7 +32,7 @@ mod tests {
             ("publish.events=typing publish.rooms=doc:*,lobby", "ok"),
             ("publish.events=typing", "needs publish.rooms"),
             ("publish.events=* publish.rooms=lobby", "without *"),
-            ("publish.rooms=a:*:b", "one * at its end"),
+            ("publish.rooms=a:*:b", "followed by a single *"),
             ("publish.rooms=presence:doc:*", "write it without presence:"),
             ("publish.rooms=user:*", "matches nothing"),
             ("publish.rate=0", "1 to 1000"),

@@ -146,8 +146,8 @@ fn value_warnings(config: &Config) -> impl Iterator<Item = (&'static str, &'stat
         (
             is_public && config.apps.contains(&App::Relay),
             "apps",
-            "the demo application relay listens beyond loopback, and lets every client join any \
-             room, send to anybody and log in as anybody; remove it in production",
+            "the demo application relay listens on a non-loopback address, and lets every client \
+             join any room, send to anybody and log in as anybody; remove it in production",
         ),
         (
             advertises_v6 && is_v4(&cluster.address) == Some(true),

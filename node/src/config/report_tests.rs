@@ -64,7 +64,7 @@ fn secrets_keep_what_the_releases_keep_and_get_a_warning() {
     for key in secrets() {
         for quote in ['"', '\''] {
             let warnings = report(&[(key, &format!("{quote}{SECRET}{quote}"))]).warnings().concat();
-            assert!(warnings.contains(&format!(": {key}: has quotes")), "{warnings}");
+            assert!(warnings.contains(&format!(": {key}: contains quotes")), "{warnings}");
             assert!(!warnings.contains("7274"), "{warnings}");
         }
     }
@@ -170,13 +170,13 @@ fn comment_among_keys_is_no_key() {
         }
         let path = files.write("keys", "#billing-service-key\n");
         let error = read(&Args::default(), &[(&file_key, &path)]).err().unwrap();
-        assert!(error.contains("has only comments"), "{error}");
+        assert!(error.contains("contains only comments"), "{error}");
     }
     assert_eq!(config("gateway.keys", "#one-line\n").base.gateway.keys, ["#one-line".into()]);
     for key in ["auth.secrets", "cluster.secret", "session.secrets"] {
         let report = report(&[(key, &format!("# for billing, of May\n{SECRET}"))]);
         let error = report.check().unwrap_err().to_string();
-        assert!(error.contains(&format!(": {key}: has a comment")), "{error}");
+        assert!(error.contains(&format!(": {key}: contains a comment")), "{error}");
     }
 }
 
@@ -292,8 +292,8 @@ fn probable_mistakes_get_a_warning() {
     let warnings = |keys: &[(&str, &str)]| report(keys).warnings().concat();
     assert_eq!(warnings(&[("apps", "relay"), ("listen.address", "::1")]), "");
     assert_eq!(warnings(&[("listen.address", "::")]), "");
-    assert!(warnings(&[("presence.rooms", "user:{sub}")]).contains("takes no templates"));
-    assert!(warnings(&[("apps", "relay"), ("listen.address", "::")]).contains("beyond loopback"));
+    assert!(warnings(&[("presence.rooms", "user:{sub}")]).contains("does not support templates"));
+    assert!(warnings(&[("apps", "relay"), ("listen.address", "::")]).contains("non-loopback"));
     let families = [("cluster.address", "0.0.0.0"), ("cluster.advertise", "fd00::1")];
     assert!(warnings(&families).contains("cluster.address: is for IPv4 only"));
     let files = Files::new();
@@ -309,7 +309,7 @@ fn sample_in_any_secret_is_refused_and_not_shown() {
         let config = config(key, "replace-this-by-your-own-secret-0123");
         let found = super::guessable_secrets::check(&config).unwrap_err();
         assert_eq!(found.key, key);
-        assert!(found.problem.starts_with("has a sample") && !found.problem.contains("0123"));
+        assert!(found.problem.starts_with("contains a sample") && !found.problem.contains("0123"));
     }
 }
 
@@ -323,7 +323,7 @@ fn cluster_port_beyond_loopback_needs_a_secret_or_trust_in_the_network() {
             report(&[&[("cluster.address", address), advertise], keys].concat())
         };
         let error = with(&[]).check().unwrap_err().to_string();
-        assert!(error.contains("cluster.address: is beyond loopback"), "{error}");
+        assert!(error.contains("cluster.address: is not a loopback address"), "{error}");
         for (keys, warnings) in [(&[secret][..], 0), (&[trust], 0), (&[secret, trust], 1)] {
             with(keys).check().unwrap();
             assert_eq!(with(keys).warnings().len(), warnings, "{address}");
@@ -337,7 +337,7 @@ fn cluster_port_beyond_loopback_needs_a_secret_or_trust_in_the_network() {
 #[test]
 fn quotes_around_the_data_directory_are_an_error() {
     let error = report(&[("data_dir", "'/data'")]).check().unwrap_err().to_string();
-    assert!(error.contains("data_dir: has quotes"), "{error}");
+    assert!(error.contains("data_dir: contains quotes"), "{error}");
 }
 
 #[test]
@@ -479,7 +479,7 @@ fn every_key_is_listed() {
     for section in sections {
         let unknown = format!("{}unknown = 1", section.replace('/', "'/'"));
         let error = read(&files.args(&unknown), &[]).err().unwrap();
-        for name in error.split_once("there are ").unwrap().1.split(", ") {
+        for name in error.split_once("expected one of ").unwrap().1.split(", ") {
             let wanted = format!("{section}{name}.");
             let is_listed = keys.iter().any(|key| format!("{key}.").starts_with(&wanted));
             assert!(is_listed, "{section}{name} is not in config/listing.rs");

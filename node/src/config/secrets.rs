@@ -73,7 +73,7 @@ fn replace_file(settings: &mut Value, places: &mut Places, key: &str) -> Result<
     let value = spelling::value_of_file(key, &text);
     if is_empty(&value) {
         let lack = if text.starts_with('#') {
-            "has only comments; no key may begin with #"
+            "contains only comments; no key may begin with #"
         } else {
             "is empty"
         };
@@ -137,7 +137,8 @@ pub(super) fn unusable(settings: &Value, places: &Places) -> Vec<(&'static str, 
                 "is empty; give it a secret, or remove it. `flotilla secret` prints one",
             ));
         }
-        let problem = "has a comment, which counts as a secret or as part of one; remove it";
+        let problem =
+            "contains a comment, which would be used as a secret or as part of one; remove it";
         texts(value).into_iter().any(has_comment).then_some((key, problem))
     };
     // `admin.token` has its own check, which also covers a token that a program sets.
@@ -163,13 +164,13 @@ fn stray_characters(secret: &str) -> Option<&'static str> {
     // The quotes around `"new,old"` end up in two secrets.
     let quotes = ['"', '\'', '“', '”', '‘', '’'];
     if secret.starts_with(quotes) || secret.ends_with(quotes) {
-        Some("has quotes, which count as part of the secret")
+        Some("contains quotes, which are treated as part of the secret")
     } else if secret.starts_with('\u{feff}') {
-        Some("begins with a byte order mark, which counts as part of the secret")
+        Some("begins with a byte order mark, which is treated as part of the secret")
     } else if secret.trim() != secret {
-        Some("begins or ends with a space or a line break, which counts as part of the secret")
+        Some("begins or ends with a space or a line break, which is treated as part of the secret")
     } else if secret.contains(['\r', '\n']) {
-        Some("has several lines, which count as one secret")
+        Some("has several lines, which are treated as one secret")
     } else {
         None
     }

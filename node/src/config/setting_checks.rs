@@ -99,9 +99,10 @@ impl Config {
                 || self.cluster.allow_plain
                 || self.cluster.is_on_loopback(),
             "cluster.address",
-            "is beyond loopback, so everyone who reaches it could read and change all data; set the \
-             same cluster.secret on all nodes, `flotilla secret` prints one. On a trusted network, \
-             or to upgrade a running cluster without a secret, set cluster.allow_plain = true",
+            "is not a loopback address, so everyone who reaches it could read and change all \
+             data; set the same cluster.secret on all nodes (`flotilla secret` prints one). On a \
+             trusted network, or to upgrade a running cluster without a secret, set \
+             cluster.allow_plain = true",
         )?;
         require(
             self.cluster.highest_feature_level() >= FeatureLevel::FLOOR,
@@ -131,10 +132,10 @@ impl Config {
         self.log.check_filter().map_err(|problem| invalid("log.filter".to_owned(), problem))?;
         for (name, namespace) in &self.namespaces {
             let key = format!("namespaces.{name}");
-            let problem = "a namespace's name starts with a slash, such as \"/chat\"";
+            let problem = "a namespace name must start with a slash, such as \"/chat\"";
             require(name.starts_with('/'), &key, problem)?;
             // A comma ends the name in a packet (Socket.IO v5, "Packet encoding").
-            require(!name.contains(','), &key, "a namespace's name has no comma")?;
+            require(!name.contains(','), &key, "a namespace name must not contain a comma")?;
             Self::check_recovery(&key, namespace)?;
         }
         self.check_node_settings()
@@ -195,20 +196,21 @@ impl Config {
         let is_empty = self.admin.token.as_ref().is_some_and(AdminToken::is_empty);
         require(!is_empty, "admin.token", "is empty; give it a value, or remove it")?;
         let is_token = self.admin.token.as_ref().is_none_or(AdminToken::is_usable);
-        let problem = "must be 16 to 256 letters, digits or other characters of ASCII, no spaces";
+        let problem = "must be 16 to 256 ASCII characters without spaces";
         require(is_token, "admin.token", problem)?;
         // With port 0, the system chooses a different port for each address.
         let is_distinct =
             self.listen.address.port() == 0 || self.listen.address != self.admin.address;
         require(is_distinct, "admin.address", "must differ from listen.address")?;
         require(!self.data_dir.as_os_str().is_empty(), "data_dir", "must not be empty")?;
-        let problem = "has quotes, which count as part of the path; remove them. If a node has \
-                       run with this value, first move its data to the new path";
+        let problem = "contains quotes, which are treated as part of the path; remove them. If a \
+                       node has run with this value, first move its data to the new path";
         require(!self.data_dir.to_string_lossy().starts_with('\''), "data_dir", problem)?;
         require_wait(self.socketio.connect_timeout, "socketio.connect_timeout")?;
         check_packet_limits(&self.socketio)?;
         if let Some(dir) = &self.socketio.client_dir {
-            let problem = "is not a directory; set `dist` of the npm package `socket.io-client`";
+            let problem = "is not a directory; set it to the `dist` directory of the npm package \
+                 `socket.io-client`";
             require(dir.is_dir(), "socketio.client_dir", problem)?;
         }
         // The outbox must have room for one packet of the largest size.

@@ -178,11 +178,11 @@ fn advice(line: &str) -> Option<&'static str> {
     let value = line.split_once('=').map_or("", |(_key, value)| value);
     let value = value.trim_start_matches(['[', ' ']);
     if line.contains('\r') {
-        Some("save the file with line ends of Unix or Windows")
+        Some("save the file with Unix or Windows line endings")
     } else if line.trim_start().starts_with("```") {
         Some("remove the lines with ```")
     } else if line.contains(SPECIAL_SPACES) {
-        Some("type the spaces of this line again, because one is a special character")
+        Some("retype the spaces in this line, because one of them is a special character")
     } else if line.contains(TYPOGRAPHIC_QUOTES) {
         Some("use plain quotes: \"")
     } else if value.starts_with(|c: char| c.is_alphanumeric() || c == '/') {
@@ -275,10 +275,10 @@ mod tests {
             ("[log]\nformat = json\n", 2, "need quotes"),
             ("\n\ndrain_timeout = 25s", 3, "need quotes"),
             ("[cluster]\nseeds = [n1:5001]", 2, "need quotes"),
-            ("[log]\nformat =\u{a0}'json'\n", 2, "type the spaces"),
+            ("[log]\nformat =\u{a0}'json'\n", 2, "retype the spaces"),
             ("[log]\nformat = “json”\n", 2, "plain quotes"),
             ("```toml\n[log]\n```\n", 1, "remove the lines"),
-            ("[log]\rformat = 'json'\r", 1, "line ends"),
+            ("[log]\rformat = 'json'\r", 1, "line endings"),
             ("[log]\nformat = \n", 2, "must be quoted"),
             ("[log]\nformat = '''\n", 2, ""),
         ] {

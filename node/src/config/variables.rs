@@ -61,7 +61,9 @@ impl Misspelt {
         ConfigError::Setting {
             place: place_of(&self.variable),
             key: self.meant.clone(),
-            problem: format!("is not set by this variable; rename the variable to {right}"),
+            problem: format!(
+                "is not set by this environment variable; rename the variable to {right}"
+            ),
         }
     }
 }
@@ -166,7 +168,9 @@ fn advice(variable: &str, value: &str, keys: fn() -> Vec<String>) -> Option<Stri
     let in_sections = || keys.iter().filter_map(|key| Some((key.split_once('.')?, key)));
     if let Some((_, key)) = in_sections().find(|((section, _), _)| *section == name) {
         let example = variable_of(key);
-        return Some(format!("each key of a section has its own variable, such as {example}"));
+        return Some(format!(
+            "each key of a section has its own environment variable, such as {example}"
+        ));
     }
     // The name of a flag, or a key without its section.
     let args = Args::default();

@@ -126,7 +126,8 @@ impl GatewayConfig {
 
     fn check_keys(&self) -> Result<(), InvalidSetting> {
         let is_local = self.address.ip().to_canonical().is_loopback();
-        let problem = "needs gateway.keys unless it is loopback; `flotilla secret` prints a key";
+        let problem =
+            "needs gateway.keys unless it is a loopback address; `flotilla secret` prints a key";
         require(is_local || !self.keys.is_empty(), "address", problem)?;
         for key in &self.keys {
             keys::read(key.as_bytes()).map_err(|reason| InvalidSetting { key: "keys", reason })?;

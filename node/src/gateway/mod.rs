@@ -336,7 +336,10 @@ impl Gateway {
         let unsent = self.router().unsent_events();
         if unsent > 0 {
             DROPS_EVENT_WORKER.add(unsent as u64);
-            warn!(events = unsent, "the node stops, and drops events that no worker has taken");
+            warn!(
+                events = unsent,
+                "the node is stopping, and drops events that no worker has taken"
+            );
         }
     }
 

@@ -155,7 +155,7 @@ impl GatewayReport {
                 report.waits.iter().filter(|wait| !workers().any(|(_, it)| is_cause(it, wait)));
             let longest = rest.map(|it| it.queued.max(it.answered)).max();
             warnings.extend(longest.and_then(long_seconds).map(|seconds| {
-                format!("events of the clients of {node} wait for {seconds} s in the cluster")
+                format!("client events from {node} have been waiting {seconds} s in the cluster")
             }));
         }
         warnings
@@ -345,7 +345,7 @@ mod tests {
     #[test]
     fn worker_is_named_unless_the_time_is_lost_on_the_way() {
         let of_worker = "events wait for 5 s for the worker w at n1";
-        let of_node = "events of the clients of n2 wait for 5 s in the cluster";
+        let of_node = "client events from n2 have been waiting 5 s in the cluster";
         for (wait, is_done_late, expected) in
             [(4, true, of_worker), (0, false, of_worker), (0, true, of_node)]
         {

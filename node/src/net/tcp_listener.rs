@@ -138,8 +138,8 @@ impl From<ListenError> for io::Error {
 /// Returns what an operator can do if a program cannot listen on an address.
 pub(crate) fn listen_advice(error: &io::Error) -> &'static str {
     match error.kind() {
-        io::ErrorKind::AddrInUse => "stop the program that listens there, or set another address",
-        io::ErrorKind::PermissionDenied => "set a port from 1024",
+        io::ErrorKind::AddrInUse => "stop the process that listens there, or set another address",
+        io::ErrorKind::PermissionDenied => "set a port of 1024 or higher",
         _ => "set an address of this machine",
     }
 }

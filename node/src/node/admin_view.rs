@@ -169,7 +169,7 @@ impl AdminView {
     pub(super) fn health(&self) -> Result<(), String> {
         if let Some(time) = self.backbone.raft.disk_hung_for().filter(|time| *time >= DEAD_DISK) {
             return Err(format!(
-                "the disk hangs: a write or sync is open for {} s",
+                "the disk hangs: a write or sync has been pending for {} s",
                 time.as_secs()
             ));
         }
@@ -184,7 +184,7 @@ impl AdminView {
         }
         let keys = self.keys_status();
         if keys.usable == 0 && keys.failure.is_some() {
-            return Err("it has no keys of auth.jwks".to_owned());
+            return Err("it has not loaded any keys from auth.jwks".to_owned());
         }
         Ok(())
     }
@@ -196,7 +196,7 @@ impl AdminView {
             return Err("the application has closed the server".to_owned());
         }
         if self.has_client_port && !limits::have_room_for_clients() {
-            return Err("too many open files: no more clients fit".to_owned());
+            return Err("too many open files: cannot accept more clients".to_owned());
         }
         Ok(())
     }

@@ -24,7 +24,7 @@ pub struct ControllerApplication {
 /// Why an application does not start.
 #[derive(thiserror::Error)]
 pub enum ApplicationError {
-    #[error("the application runs already")]
+    #[error("the application is already running")]
     Running,
     #[error(transparent)]
     Route(#[from] RouteError),

@@ -26,7 +26,7 @@ pub(super) fn register(io: &Io, config: &Config, addresses: &Addresses) {
     if config.apps.contains(&App::Relay) {
         if io.has_application() {
             warn!(
-                "the demo application relay runs beside other handlers, and lets their clients \
+                "the demo application relay runs alongside other handlers, and lets their clients \
                  join any room, send to anybody and log in as anybody; remove it from apps"
             );
         }
@@ -85,7 +85,7 @@ pub(super) fn start_presence(
     gateway: Option<Arc<Gateway>>,
 ) {
     if io.presence_hook().is_some() && config.presence.notify != Some(PresenceNotify::Application) {
-        warn!("the hook for presence is not called; set presence.notify to application");
+        warn!("the presence hook is not called; set presence.notify to application");
     }
     if let Some((key, problem)) = config.presence_warning() {
         warn!(problem = %format_args!("{key}: {problem}"), "a setting is probably a mistake");

@@ -56,8 +56,8 @@ impl DiskWatch {
         let DiskSpace { free_bytes, size_bytes } = self.reading().filter(|it| it.is_low)?.space;
         let [free, size] = [free_bytes, size_bytes].map(rounded_size);
         Some(format!(
-            "the disk of {node} fills up: {free} of {size} are free for {}. A node with a full \
-             disk exits, so {FULL_DISK_REMEDY}",
+            "the disk of {node} is filling up: {free} of {size} are free for {}. A node with a \
+             full disk exits, so {FULL_DISK_REMEDY}",
             self.directory.display()
         ))
     }
@@ -96,7 +96,7 @@ impl DiskWatch {
         let directory = self.directory.display();
         let free_bytes = space.free_bytes;
         if is_low && !was_low {
-            warn!(%directory, free_bytes, "the disk fills up; {FULL_DISK_REMEDY}");
+            warn!(%directory, free_bytes, "the disk is filling up; {FULL_DISK_REMEDY}");
         } else if was_low && !is_low {
             info!(%directory, free_bytes, "the disk has enough free space again");
         }

@@ -40,7 +40,10 @@ use crate::util::errors::write_with_causes;
 
 /// Some tasks had not ended when the drain timeout expired.
 #[derive(thiserror::Error)]
-#[error("{remaining} tasks still ran after {timeout:?}; if they need longer, set drain_timeout")]
+#[error(
+    "{remaining} tasks were still running after {timeout:?}; if they need longer, set \
+     drain_timeout"
+)]
 pub struct DrainError {
     pub remaining: usize,
     pub timeout: Duration,

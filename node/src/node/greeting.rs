@@ -66,7 +66,8 @@ impl Greeting {
         let mut rows = vec![("Clients", url.clone())];
         if base.apps.contains(&App::Admin) {
             let password = String::from_utf8_lossy(base.admin_ui.password.as_bytes());
-            let password = if development.shows_password { &password } else { "of your settings" };
+            let password =
+                if development.shows_password { &password } else { "from your settings" };
             let login = format!("user {}, password {password}", base.admin_ui.username);
             rows.push(("Admin UI", format!("{url}/admin  ({login})")));
         }
@@ -88,7 +89,8 @@ impl Greeting {
         let mut start = String::new();
         if let Some(address) = self.gateway {
             start = start_commands();
-            let advice = "clients wait for one. If your backend only pushes, add --no-workers";
+            let advice =
+                "clients wait for one. If your backend only uses the HTTP API, add --no-workers";
             rows.push(("Workers", advice.to_owned()));
             export("FLOTILLA_URL", format!("ws{secure}://{address}"));
         }

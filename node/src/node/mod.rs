@@ -131,7 +131,7 @@ impl Node {
                 .await
                 .is_err()
             {
-                warn!(tasks = self.tasks.len(), "tasks of a failed start have not ended in time");
+                warn!(tasks = self.tasks.len(), "tasks of a failed start did not stop in time");
             }
             self.backbone.raft.stop().await;
         })

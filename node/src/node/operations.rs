@@ -85,7 +85,7 @@ impl Operations for NodeOperations {
             report.problems.truncate(1);
         } else if let Some(instruction) = missing.filter(|_| report.leader.is_some()) {
             let problem =
-                format!("{} reaches no majority of the voting nodes. {instruction}", self.name);
+                format!("{} cannot reach a majority of the voting nodes. {instruction}", self.name);
             report.problems.insert(0, problem);
         }
         report
@@ -98,12 +98,12 @@ impl Operations for NodeOperations {
     fn leave(&self) -> Result<BoxFuture<'static, String>, String> {
         let (name, raft) = (&self.name, &self.admin_view.backbone.raft);
         let checked = if self.admin_view.drain_requested.is_cancelled() {
-            Err("it is stopping already. Afterwards, run flotilla remove on another node")
+            Err("it is already stopping. Afterwards, run flotilla remove on another node")
         } else {
             check_leave(&self.members(&raft.view()), raft.node_id())
         };
         checked.map_err(|reason| format!("{name} stays a member: {reason}"))?;
-        let result = format!("{name} has left the cluster, and stops");
+        let result = format!("{name} has left the cluster, and is stopping");
         Ok(Box::pin(raft.leave_with_next_drain().map(|()| result)))
     }
 }
@@ -127,7 +127,8 @@ fn check_leave(members: &[MemberReport], me: NodeId) -> Result<(), &'static str>
         return Err(if !members.iter().any(|member| member.role == LEADER) {
             "it knows no leader. If it is gone for good, run flotilla remove elsewhere, on a node that has a quorum"
         } else if others().all(|other| stays(&other) || drains(&other)) {
-            "the others would have no quorum, because some of them are stopping. Wait for these"
+            "the others would have no quorum, because some of them are stopping. Wait until they \
+             have stopped"
         } else if has_quorum(members) {
             "the others would have no quorum. First start or remove the missing members"
         } else {
@@ -209,7 +210,7 @@ fn outage(
     findings: Vec<String>,
 ) -> Vec<String> {
     let problem = format!(
-        "the service is down at {node}, because it reaches no majority of the voting nodes. \
+        "the service is down at {node}, because it cannot reach a majority of the voting nodes. \
          {instruction}"
     );
     let reason = unready.filter(|reason| *reason != "no quorum");
@@ -247,7 +248,7 @@ fn problems(
         }
     }));
     if stats.namesakes > 0 {
-        problems.push(format!("another node has the name {node}, too"));
+        problems.push(format!("another node also has the name {node}"));
     }
     let clock_ms = stats.clock_difference_ms.unsigned_abs();
     if clock_ms > MAX_CLOCK_DIFFERENCE_MS {
@@ -285,7 +286,7 @@ fn problem_of(member: &MemberReport, seen_from: &str, all: &[MemberReport]) -> O
         return Some(format!("{seen_from} has no connection to {name}"));
     }
     let lag = member.lag.filter(|lag| *lag > MAX_LAG)?;
-    Some(format!("{name} lacks {lag} entries of the log"))
+    Some(format!("{name} is {lag} log entries behind"))
 }
 
 fn is_reachable(member: &MemberReport) -> bool {
@@ -472,7 +473,7 @@ mod tests {
             let findings = findings.iter().map(|it| (*it).to_owned()).collect();
             outage("n1", "Start n2", Some(unready), findings)
         };
-        let down = "the service is down at n1, because it reaches no majority of the voting nodes. Start n2";
+        let down = "the service is down at n1, because it cannot reach a majority of the voting nodes. Start n2";
         assert_eq!(describe("no quorum", &[]), [down]);
         assert_eq!(describe("no quorum; wrong clock", &["wrong clock"]), [down, "wrong clock"]);
         assert_eq!(describe("hung disk", &[]), [down, "n1 accepts no clients: hung disk"]);
@@ -492,7 +493,7 @@ mod tests {
             [
                 "n2 is down. Start it, or read its log. If it never comes back: flotilla remove 7",
                 "n1 has no connection to n2",
-                "n3 lacks 1001 entries of the log",
+                "n3 is 1001 log entries behind",
             ]
         );
     }

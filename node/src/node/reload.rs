@@ -74,11 +74,11 @@ impl Node {
                 }
                 match reread.as_ref().map(|Reread(read)| read(&reloadable.started)) {
                     Some(Ok(config)) => reloadable.replace_keys(&config),
-                    Some(Err(error)) => warn!(%error, "settings are wrong, the old keys stay"),
+                    Some(Err(error)) => warn!(%error, "settings are invalid; keeping the old keys"),
                     None => {}
                 }
                 reloadable.read_files().await;
-                info!("reload has ended; it covers only certificates and keys");
+                info!("reload has finished; it covers only certificates and keys");
             }
         };
         self.tasks.spawn(self.stop_tasks.clone().run_until_cancelled_owned(reloading));
@@ -99,12 +99,12 @@ impl Reloadable {
         if let Some(gateway) = &self.gateway
             && !gateway.replace_keys(&new.base.gateway)
         {
-            warn!(setting = "gateway.keys", "the last key cannot be removed, the old keys stay");
+            warn!(setting = "gateway.keys", "the last key cannot be removed; keeping the old keys");
         }
         if let Some(push) = &self.push
             && !push.replace_keys(&new.push)
         {
-            warn!(setting = "push.keys", "the last key cannot be removed, the old keys stay");
+            warn!(setting = "push.keys", "the last key cannot be removed; keeping the old keys");
         }
         for (setting, is_same) in [
             ("cluster.secret", new.base.cluster.secret == old.base.cluster.secret),

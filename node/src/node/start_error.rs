@@ -27,8 +27,8 @@ pub enum StartError {
     )]
     Pages(#[source] io::Error),
     #[error(
-        "cannot read the page for admins; set admin_ui.dir to the directory `ui/dist` of the npm \
-         package `@socket.io/admin-ui`"
+        "cannot read the admin UI; set admin_ui.dir to the directory `ui/dist` of the npm package \
+         `@socket.io/admin-ui`"
     )]
     AdminUi(#[source] io::Error),
 }

@@ -61,13 +61,16 @@ impl BodyReader {
     async fn admit_large_body(&self) -> Result<SemaphorePermit<'_>, CallError> {
         let permit = timeout(STEP_TIMEOUT, self.large_bodies.acquire()).await;
         permit.ok().and_then(Result::ok).ok_or_else(|| {
-            CallError::new(ErrorCode::Overloaded, "this node reads too many large calls; try again")
+            CallError::new(
+                ErrorCode::Overloaded,
+                "this node is reading too many large requests; try again",
+            )
         })
     }
 
     fn too_large(&self) -> CallError {
         let problem = format!(
-            "the body may have {} bytes, by push.max_body_bytes; split the call",
+            "the body may have at most {} bytes (push.max_body_bytes); split the call",
             self.max_bytes
         );
         CallError::new(ErrorCode::TooLarge, problem)
@@ -87,7 +90,7 @@ async fn next_data<B: Body<Data = Bytes> + Unpin>(
         }
         Err(_elapsed) => Err(CallError::new(
             ErrorCode::SlowBody,
-            "the body, or its next 512 KiB, has not come within 10 s; check its Content-Length",
+            "the body, or its next 512 KiB, did not arrive within 10 s; check its Content-Length",
         )),
     }
 }

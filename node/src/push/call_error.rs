@@ -73,18 +73,18 @@ impl From<ErrorKind> for CallError {
         let (code, problem) = match error {
             ErrorKind::NoQuorum => (
                 ErrorCode::NoQuorum,
-                "this node reaches no majority of the cluster; try another node, or try again",
+                "this node cannot reach a majority of the cluster; try another node, or try again",
             ),
             ErrorKind::Draining => (ErrorCode::Draining, "this node is stopping; try another node"),
             ErrorKind::Upgrading => {
                 (ErrorCode::Upgrading, "this call needs a higher feature level; upgrade all nodes")
             }
             ErrorKind::QueueFull => {
-                (ErrorCode::Overloaded, "too many changes wait on this node; try again")
+                (ErrorCode::Overloaded, "too many changes are waiting on this node; try again")
             }
             ErrorKind::ChangeTooLarge => (
                 ErrorCode::TooLarge,
-                "a call may have 16 MiB without base64, and at most raft.max_queued_bytes; split it",
+                "a call may have at most 16 MiB without base64, and at most raft.max_queued_bytes; split it",
             ),
             ErrorKind::Timeout => (
                 ErrorCode::Timeout,

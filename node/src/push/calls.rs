@@ -483,7 +483,9 @@ fn with_arguments(
 ) -> Result<Payload, CallError> {
     let arguments = args.optional(|json| match json.starts_with('[') {
         true => Ok(Elements::of(json).text()),
-        false => Err(CallError::bad("must be the list of arguments; put a single one into [ ]")),
+        false => {
+            Err(CallError::bad("must be the list of arguments; wrap a single argument in [ ]"))
+        }
     })?;
     let binary = |json| {
         let bytes = STANDARD_PAD_INDIFFERENT.decode(text(json)?);

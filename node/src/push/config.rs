@@ -121,11 +121,12 @@ impl PushConfig {
             keys::read(key.key.as_bytes())
                 .map_err(|reason| InvalidSetting { key: "keys", reason })?;
             let is_name = |name: &String| name == "*" || name.starts_with('/');
-            let problem = "namespaces are names with a slash, such as \"/chat\"";
+            let problem = "namespaces must start with a slash, such as \"/chat\"";
             require(key.namespaces.iter().flatten().all(is_name), "keys", problem)?;
         }
         let is_local = self.address.is_none_or(|address| address.ip().to_canonical().is_loopback());
-        let problem = "needs push.keys unless it is loopback; `flotilla key` makes a key";
+        let problem =
+            "needs push.keys unless it is a loopback address; `flotilla key` generates a key";
         require(is_local || !self.keys.is_empty(), "address", problem)?;
         let is_size = (1024..=LARGEST_BODY_BYTES).contains(&self.max_body_bytes);
         require(is_size, "max_body_bytes", "must be from 1024 bytes to 24 MiB")?;

@@ -75,7 +75,7 @@ pub(super) fn fields<'a, const N: usize>(
     let mut seen = [false; N];
     for (Name(name), value) in members {
         let Some(at) = names.iter().position(|known| *known == name) else {
-            let problem = format!("unknown field; there are {}", names.join(", "));
+            let problem = format!("unknown field; expected one of {}", names.join(", "));
             return Err(CallError::bad(problem).within(shorten(&name)));
         };
         if std::mem::replace(&mut seen[at], true) {
@@ -164,7 +164,8 @@ pub(super) fn list<'a, T>(
     let items: Vec<&RawValue> =
         serde_json::from_str(json).map_err(|_| CallError::bad("must be a list, in [ ]"))?;
     if items.len() > max {
-        let problem = format!("has {} items, and may have {max}; split the call", items.len());
+        let problem =
+            format!("has {} items, but may have at most {max}; split the call", items.len());
         return Err(CallError::bad(problem));
     }
     let read = |(number, item): (usize, &'a RawValue)| {

@@ -153,8 +153,9 @@ pub(super) fn read_emit(
     };
     // With a hint in place, the check neither counts nor logs another one.
     let checked = push.check(&mut to, &Permissions::default(), &mut Some(String::new()));
-    let mut refusals =
-        Vec::from_iter(checked.err().map(|error| format!("push refuses this target: {error}")));
+    let mut refusals = Vec::from_iter(
+        checked.err().map(|error| format!("the HTTP API rejects this target: {error}")),
+    );
     let mut body = other_fields.unwrap_or_default();
     body.insert("to".to_owned(), json!({"everyone": true}));
     body.entry("event").or_insert_with(|| "any".into());
@@ -162,7 +163,7 @@ pub(super) fn read_emit(
     let is_ask = body.contains_key("timeout_ms");
     let name = if is_ask { CallName::Ask } else { CallName::Emit };
     if let Err(error) = Call::parse(name, Value::Object(body).to_string().as_bytes()) {
-        refusals.push(format!("push refuses this body: {error}"));
+        refusals.push(format!("the HTTP API rejects this body: {error}"));
     }
     let is_replayed = !is_volatile && !is_ask && !push.is_direct(&to.namespace);
     Ok(PlannedEmit {
@@ -277,7 +278,7 @@ impl Push {
             if new_hint != filter.rounding_hint() && WARNINGS.admit("filter") {
                 warn!(
                     namespace = name,
-                    "a session filter has a number where sessions have a text, or the reverse"
+                    "a session filter has a number where sessions have a string, or the reverse"
                 );
             }
             *hint = new_hint;

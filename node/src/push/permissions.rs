@@ -124,7 +124,9 @@ impl Permissions {
             }),
             Call::Ask { to, .. } | Call::Sockets { to, .. } => self.check_filter(to, served),
             Call::ResetPresence => {
-                return Err(forbidden("this call covers all namespaces; use a key without any"));
+                return Err(forbidden(
+                    "this call covers all namespaces; use a key that is not limited to namespaces",
+                ));
             }
             // The keys of `info` are meant for clients.
             Call::Members { .. } | Call::Token { .. } => Ok(()),
@@ -150,8 +152,8 @@ impl Permissions {
                 Err(forbidden(format!("set_session changes {SHARED_SESSIONS}")))
             }
             Write::Disconnect { close: true } if !self.has_connections(served) => Err(forbidden(
-                "also ends sockets in namespaces that this key lacks; leave it out, or use a key \
-                 without namespaces",
+                "also disconnects sockets in namespaces that this key lacks; leave it out, or use \
+                 a key without namespaces",
             )
             .within("close")),
             Write::Reconnect | Write::Revoke { .. } if !self.has_connections(served) => {
@@ -175,7 +177,7 @@ impl Permissions {
         if self.may_see_filtered(to, served) {
             return Ok(());
         }
-        let problem = format!("other keys than user show {SHARED_SESSIONS}");
+        let problem = format!("keys other than user show {SHARED_SESSIONS}");
         Err(forbidden(problem).within("to.session"))
     }
 

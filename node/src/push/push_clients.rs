@@ -77,11 +77,13 @@ pub(crate) fn serve_clients(io: &Io, tokens: &Arc<Tokens>, events: Option<&Arc<C
 
 /// Without an ack, a client with `retries` would hold back all its later events.
 async fn refuse_unknown(socket: Socket, name: EventName, ack: Ack) {
-    socket
-        .report(Activity::EventProblem(&name.0, EventProblem::Dropped("webhook.events lacks it")));
+    socket.report(Activity::EventProblem(
+        &name.0,
+        EventProblem::Dropped("it is not in webhook.events"),
+    ));
     let event = shorten(&name.0);
     if WARNINGS.admit(event) {
-        warn!(event, "event of a client refused, because webhook.events lacks it");
+        warn!(event, "client event rejected, because it is not in webhook.events");
     }
     let failure =
         EventFailure::permanent("UnknownEvent", "webhook.events does not have this event");

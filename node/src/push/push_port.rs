@@ -150,10 +150,10 @@ impl PushPort {
                     biased;
                     served = port.serve_connection(stream, &caller, &stop) => {
                         if let Err(error) = served {
-                            debug!(%address, %error, "connection of a push caller failed");
+                            debug!(%address, %error, "connection to the HTTP API failed");
                         }
                     }
-                    () = without_key => debug!(%address, "push caller showed no key in time"),
+                    () = without_key => debug!(%address, "caller of the HTTP API sent no key in time"),
                 }
             });
         }
@@ -263,11 +263,11 @@ impl PushPort {
                 if WARNINGS.admit("relay") {
                     warn!(
                         header,
-                        "push call of a web page or through a proxy refused; set push.keys"
+                        "push call from a browser or through a proxy rejected; set push.keys"
                     );
                 }
                 let problem = format!(
-                    "a request with the header {header} comes from a web page or through a proxy, \
+                    "a request with the header {header} comes from a browser or through a proxy, \
                      and needs a key; set push.keys"
                 );
                 return Err(CallError::new(ErrorCode::BadKey, problem));
@@ -277,7 +277,7 @@ impl PushPort {
             let offered = bearer(headers).map(keys::hash);
             known.iter().find(|key| Some(key.hash) == offered).ok_or_else(|| {
                 if WARNINGS.admit("key") {
-                    warn!(address = %caller.address, "push call refused, because its key is none of push.keys");
+                    warn!(address = %caller.address, "push call rejected, because its key is not in push.keys");
                 }
                 CallError::new(ErrorCode::BadKey, "send the header `Authorization: Bearer` with one of push.keys")
             })?
@@ -286,7 +286,7 @@ impl PushPort {
             let permit = self.permits.clone().try_acquire_owned().map_err(|_full| {
                 CallError::new(
                     ErrorCode::Overloaded,
-                    "this node has push.max_connections; reuse connections, or try again",
+                    "this node has reached push.max_connections; reuse connections, or try again",
                 )
             })?;
             caller.permit.get_or_init(|| permit);

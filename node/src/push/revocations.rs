@@ -84,7 +84,7 @@ pub(super) async fn make_room(io: &Io, changes: &[Change]) -> Result<(), CallErr
             };
             let problem = format!(
                 "the cluster has revocations of {MAX_REVOCATIONS} {entries}; {first}set \
-                     auth.max_lifetime, or lower it: a revocation ends a minute after that time"
+                 auth.max_lifetime, or lower it: a revocation expires a minute after that time"
             );
             return Err(CallError::new(ErrorCode::TooManyRevocations, problem));
         }

@@ -36,7 +36,8 @@ fn compare(all: &Value, name: CallName, body: &Value, pointer: &str, schema: &Va
     if properties.is_empty() {
         return assert!(refusal.contains("has no fields"), "{name:?}: {refusal}");
     }
-    let known: BTreeSet<_> = refusal.split_once("there are ").unwrap().1.split(", ").collect();
+    let known: BTreeSet<_> =
+        refusal.split_once("expected one of ").unwrap().1.split(", ").collect();
     assert_eq!(known, properties.keys().map(String::as_str).collect(), "{name:?} {pointer}");
 
     for (field, property) in properties {
@@ -164,7 +165,7 @@ fn errors_name_the_field_and_the_fix() {
     };
     let placeholder = json!([{"_placeholder": true, "num": 0}]);
     for (more, message) in [
-        (json!({"to": {"room": "a"}}), "to.room: unknown field; there are namespace, rooms,"),
+        (json!({"to": {"room": "a"}}), "to.room: unknown field; expected one of namespace, rooms,"),
         (json!({"to": {"rooms": "a"}}), "to.rooms: must be a list"),
         (json!({"to": {"rooms": null, "everyone": true}}), "to.rooms: must not be null; send []"),
         (json!({"to": {"rooms": ["a", 7]}}), "to.rooms[1]: must be a string"),

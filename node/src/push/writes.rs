@@ -126,8 +126,8 @@ impl Push {
                 Outcome::TooManyKeys => {
                     let fix = once.max_keys.map_or("upgrade all nodes", |_| "raise push.max_keys");
                     let problem = format!(
-                        "the cluster has {} idempotency keys of the last 5 minutes; put calls into \
-                         batches, or {fix}",
+                        "the cluster has {} idempotency keys from the last 5 minutes; put calls \
+                         into batches, or {fix}",
                         once.limit()
                     );
                     return Err(CallError::new(ErrorCode::TooManyKeys, problem));
@@ -181,7 +181,7 @@ impl Push {
         let raft = self.io.cluster().raft();
         // A new cluster has no audience either, until its leader's first step causes a reset.
         if raft.read_state(|state| state.presence().audience == NO_AUDIENCE) {
-            let hint = "no backend has received events of presence yet; see presence.notify";
+            let hint = "no backend has received presence events yet; see presence.notify";
             return Ok(Answer::default().with("hint", hint));
         }
         presence::reset(raft).await?;
@@ -259,7 +259,8 @@ impl Push {
     ) -> Result<Change, CallError> {
         let max_bytes = self.io.max_session_bytes();
         if edit.set_text().len() > max_bytes {
-            let problem = format!("a session may have {max_bytes} bytes; see session.max_bytes");
+            let problem =
+                format!("a session may have at most {max_bytes} bytes; see session.max_bytes");
             return Err(CallError::new(ErrorCode::TooLarge, problem).within("set"));
         }
         Ok(self.io.session_merge(namespace, target, edit)?)

@@ -242,11 +242,12 @@ impl ClusterConfig {
         require(is_host_port(&self.address), "cluster.address", host_port)?;
         if let Some(advertise) = &self.advertise {
             require(is_host_port(advertise), "cluster.advertise", host_port)?;
-            let problem = "is no address that other nodes can connect to";
+            let problem = "is not an address that other nodes can connect to";
             let is_reachable = !is_unspecified(advertise) && !advertise.ends_with(":0");
             require(is_reachable, "cluster.advertise", problem)?;
         } else {
-            let problem = "is no address that other nodes can connect to: set cluster.advertise";
+            let problem =
+                "is not an address that other nodes can connect to: set cluster.advertise";
             require(!is_unspecified(&self.address), "cluster.address", problem)?;
         }
         for seed in &self.seeds {
@@ -268,7 +269,7 @@ impl ClusterConfig {
         let is_long = |secret: &ClusterSecret| secret.text().len() >= ClusterSecret::MIN_LEN;
         let problem = "must have at least 32 characters; `flotilla secret` prints a new one";
         require(self.secret.iter().all(is_long), "cluster.secret", problem)?;
-        let problem = "must be one text, or a list of two while it is replaced";
+        let problem = "must be a string, or a list of two while it is replaced";
         require(self.secret.len() <= 2, "cluster.secret", problem)?;
         let is_single = self.secret.is_empty() || self.tls.is_none();
         require(is_single, "cluster.tls", "replaces cluster.secret; remove one of them")

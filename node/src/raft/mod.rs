@@ -381,7 +381,7 @@ impl Raft {
             // The tasks that replicate the log end with these threads.
             let ended = tokio::task::spawn_blocking(|| threads.shutdown(STOP_TIMEOUT));
             if ended.await.is_err() {
-                warn!("could not shut down the threads of consensus");
+                warn!("could not shut down the consensus threads");
             }
         }
         // The tasks of consensus end a moment later, and the last one closes the log.

@@ -198,9 +198,9 @@ impl Task {
             Err(_panic) => "it has panicked".to_owned(),
         };
         if WARNINGS.admit(&self.name) {
-            warn!(task = self.name, error, "task has failed, and starts again");
+            warn!(task = self.name, error, "task has failed, and is restarted");
         } else {
-            debug!(task = self.name, error, "task has failed, and starts again");
+            debug!(task = self.name, error, "task has failed, and is restarted");
         }
         false
     }
@@ -212,12 +212,12 @@ struct UnfinishedRun<'a>(&'a Task);
 impl Drop for UnfinishedRun<'_> {
     fn drop(&mut self) {
         let fix = match self.0.period {
-            Some(_) => "at a shutdown, a run has half of drain_timeout to finish",
-            None => "for work that must finish at a shutdown, use run_periodically",
+            Some(_) => "at shutdown, a run has half of drain_timeout to finish",
+            None => "for work that must finish at shutdown, use run_periodically",
         };
         warn!(
             task = self.0.name,
-            fix, "a running task was dropped, because this node stops or has lost its lease"
+            fix, "a running task was dropped, because this node is stopping or has lost its lease"
         );
     }
 }

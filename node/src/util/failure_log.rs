@@ -38,7 +38,7 @@ impl Failure {
     }
 
     pub(crate) fn timeout() -> Self {
-        Self::new("timeout", "it has not answered within webhook.timeout")
+        Self::new("timeout", "it did not respond within webhook.timeout")
     }
 }
 

@@ -16,7 +16,7 @@ pub(crate) fn hash(key: &[u8]) -> KeyHash {
 /// why it cannot be used.
 pub(crate) fn read(configured: &[u8]) -> Result<KeyHash, &'static str> {
     if configured.len() < MIN_KEY_BYTES || !configured.iter().all(u8::is_ascii_graphic) {
-        return Err("a key has at least 16 characters of ASCII, no spaces");
+        return Err("a key must have at least 16 ASCII characters, without spaces");
     }
     let Some(digits) = configured.strip_prefix(HASH_PREFIX) else { return Ok(hash(configured)) };
     let digit = |digit: &u8| char::from(*digit).to_digit(16);

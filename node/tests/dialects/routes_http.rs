@@ -196,7 +196,10 @@ async fn bad_requests_and_bad_routes_are_answered_and_the_node_goes_on() {
     assert_eq!(shape.0, 400);
     let range = "a whole number from 0 to 4294967295";
     assert_eq!(shape.1, failure(&format!(r#"the data should be {range}, not "seven""#)));
-    assert_eq!(post(http, "/forward/data", "{").await, (400, failure("the body is no JSON")));
+    assert_eq!(
+        post(http, "/forward/data", "{").await,
+        (400, failure("the body is not valid JSON"))
+    );
     let long = format!("[{}1]", "1,".repeat(600));
     assert_eq!(post(http, "/forward/data", &long).await, (413, failure("the body is too long")));
     let text = "POST /forward/data HTTP/1.1\r\nContent-Type: text/plain";

@@ -100,7 +100,10 @@ fn node_refuses_clients_before_its_own_files_run_out() {
     assert_eq!(get(&address, handshake), None, "the node has files for this client left");
     node.wait_for(&["new clients are refused"]);
     let ready = get(&node.address("admin"), "/readyz").unwrap();
-    assert!(ready.starts_with("HTTP/1.1 503 ") && ready.contains("no more clients fit"), "{ready}");
+    assert!(
+        ready.starts_with("HTTP/1.1 503 ") && ready.contains("cannot accept more clients"),
+        "{ready}"
+    );
     let refused = node.refused();
     assert!((50..=250).contains(&refused), "{refused} of 251 were refused");
     drop(silent);

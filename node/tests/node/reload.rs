@@ -59,7 +59,7 @@ async fn sighup_replaces_keys_but_never_opens_a_port_or_ends_the_node() {
     for (count, keys) in (1..).zip([&format!("['{NEW}']"), "[]", "['unfinished"]) {
         write_keys(keys);
         kill_process(pid, Signal::HUP).unwrap();
-        let reloads = || fs::read_to_string(&log).unwrap().matches("reload has ended").count();
+        let reloads = || fs::read_to_string(&log).unwrap().matches("reload has finished").count();
         until("the reload", async || (reloads() == count).then_some(())).await;
         assert_eq!(accepted(&addresses, OLD).await, [false, false], "{keys}");
         assert_eq!(accepted(&addresses, NEW).await, [true, true], "{keys}");

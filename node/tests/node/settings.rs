@@ -229,7 +229,7 @@ fn node_logs_ignored_variables_and_a_relay_that_can_do_harm() {
         ("FLOTILLA_LISTEN__ADDRESS", "0.0.0.0:0"),
         ("FLOTILLA_CLUSTER_SEEDS", "n1"),
     ]);
-    for text in ["FLOTILLA_CLUSTER__SEEDS", "beyond loopback", "beside other handlers"] {
+    for text in ["FLOTILLA_CLUSTER__SEEDS", "non-loopback address", "alongside other handlers"] {
         assert_eq!(count(&warnings, text), 1, "{text} in {warnings:#?}");
     }
 }
@@ -257,7 +257,7 @@ async fn errors_that_main_returns_are_written_for_people() {
     let config =
         Config { listen: ListenConfig { address, ..ListenConfig::default() }, ..Config::default() };
     let started = Node::start_full(config.into(), |_io| {}).await.err().unwrap();
-    let advice = "stop the program that listens there, or set another address";
+    let advice = "stop the process that listens there, or set another address";
     let cause = "Address already in use (os error 98)";
     let message = format!("cannot listen on {address} (listen.address); {advice}: {cause}");
     assert_eq!(format!("{started:?}"), message);

@@ -113,7 +113,7 @@ async fn missing_value_is_named_by_its_type_but_not_to_the_client() {
         "{extension}"
     );
     assert!(is_named(&http, "HttpExtension<", "::Tenant> is missing; add the layer"), "{http}");
-    assert_eq!(other, "Reason is not part of this occasion");
+    assert_eq!(other, "Reason is not available in this kind of handler");
 
     let answer: Value = client.ask("order", ()).await.unwrap();
     assert_eq!(answer, json!({"error": {"message": "internal server error"}}));

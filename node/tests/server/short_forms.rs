@@ -217,7 +217,7 @@ async fn panic_of_a_repeated_session_write_is_logged() {
     let write = || write_with_retry(node.io(), |_| panic!("on purpose"));
     assert_eq!(write().await.unwrap_err().as_str(), "Panicked");
     assert_eq!(write().detailed().await.unwrap_err().kind(), ErrorKind::Panicked);
-    assert!(written.text().contains("the change of a session panicked"));
+    assert!(written.text().contains("a session update function panicked"));
 }
 
 #[tokio::test]

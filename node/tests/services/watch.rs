@@ -51,7 +51,7 @@ async fn watch_names_why_an_event_was_not_handled() {
         (
             "typed",
             "error",
-            "its handler has failed: the arguments do not fit the handler's parameters",
+            "its handler has failed: the arguments do not match the handler's parameters",
         ),
         ("panics", "error", "its handler has failed: it has panicked"),
     ] {

@@ -180,7 +180,7 @@ test("apps of the developer stay, unless they contradict --no-workers", async (t
   const cwd = folder();
   assert.equal((await dev(t, cwd, "--no-workers", "--apps", "push")).password, undefined);
   const { code, output } = await run(cwd, ["dev", "--no-workers", "--apps", "gateway"]);
-  assert.ok(code === 2 && output.includes("must have push for --no-workers"), output);
+  assert.ok(code === 2 && output.includes("must include push for --no-workers"), output);
 });
 
 test("token check finds the secret beside a file that only names namespaces", async (t) => {
@@ -196,7 +196,7 @@ test("no port is opened beyond loopback, and no cluster is joined", async () => 
   const wrong = ["listen", "admin", "gateway", "push", "cluster"].map((section) => [`${section}.address`, "0.0.0.0:0"]);
   for (const [key, value] of [...wrong, ["cluster.seeds", "127.0.0.1:1"]]) {
     const { code, output } = await run(cwd, ["dev", "--check-config", "--set", `${key}=${value}`]);
-    assert.ok(code === 2 && output.includes(`${key}: must be`) && output.includes("for development"), output);
+    assert.ok(code === 2 && output.includes(`${key}: must be`) && output.includes("development node"), output);
   }
   const { code, output } = await run(cwd, ["dev"], { FLOTILLA_ADMIN__ADDRESS: "0.0.0.0:0" });
   assert.ok(code === 2 && output.includes("FLOTILLA_ADMIN__ADDRESS"), output);

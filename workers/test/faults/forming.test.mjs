@@ -111,7 +111,7 @@ describe("clones", { concurrency: true }, () => {
     const identity = readFileSync(join(first.dataDir, "identity.json"), "utf8");
     writeFileSync(join(fourth.dataDir, "identity.json"), identity.replace('"joined": true', '"joined": false'));
     const clone = await fourth.start(settings);
-    for (const node of [clone, ...nodes]) await node.reports(`n4 is a copy of that of n1 at ${first.address}`);
+    for (const node of [clone, ...nodes]) await node.reports(`n4 is a copy of the data_dir of n1 at ${first.address}`);
     for (const node of nodes) {
       const { ready, members } = await node.status();
       assert.deepEqual([ready, members.map(({ name }) => name).sort()], [true, ["n1", "n2", "n3"]]);

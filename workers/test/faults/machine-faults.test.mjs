@@ -67,7 +67,7 @@ describe("a node's machine", { concurrency: 4 }, () => {
 
     const filler = join(disk, "other-files");
     writeFileSync(filler, Buffer.alloc(17 * MB));
-    await untilWarning(other, /^the disk of n2 fills up: [23] MB of 20 MB are free for .*data\. /);
+    await untilWarning(other, /^the disk of n2 is filling up: [23] MB of 20 MB are free for .*data\. /);
     assert.equal(await node.metric("flotilla_disk_low"), 1);
     assert.ok((await node.metric("flotilla_disk_free_bytes")) < 4 * MB);
     assert.equal(Math.round((await node.metric("flotilla_disk_size_bytes")) / MB), 20);

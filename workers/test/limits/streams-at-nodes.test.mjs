@@ -247,7 +247,7 @@ test("ignored acks are given up, and other clients notice nothing", async (t) =>
   assert.deepEqual(await worker.answered(ignored[0]), { complete: false, answers: [], codes: [] });
   assert.equal((await worker.take("warning"))[2], "AcksGivenUp");
   assert.equal(await node.metric("flotilla_acks_given_up_total"), 2000);
-  await node.until("the log line", () => node.output.includes("acks that clients of a worker ignore"));
+  await node.until("the log line", () => node.output.includes("acks that a worker's clients have not sent"));
   const hasWarning = async () => (await node.status()).warnings.some((text) => text.includes("worker_acks"));
   await node.until("the warning of status", hasWarning);
 

@@ -6,7 +6,7 @@ import { Cluster, path, until } from "../lib/cluster.mjs";
 import { scriptedNode } from "../lib/scripted.mjs";
 import { connectFrame } from "../lib/scripted-server.mjs";
 
-const DECLARED_DEAD = "the node was declared dead, and other workers have got the clients";
+const DECLARED_DEAD = "the node was declared dead, and other workers have taken over its clients";
 
 const event = (socket, ...args) => ["event", socket, args, 0, 0];
 

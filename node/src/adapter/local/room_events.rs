@@ -149,7 +149,7 @@ impl MemberCounts {
         if is_full && !self.is_behind {
             self.has_dropped.store(true, Ordering::Release);
             let (namespace, limit) = (&self.namespace, WAITING_EVENTS);
-            warn!(?namespace, limit, "a listener to rooms is too slow; events are dropped");
+            warn!(?namespace, limit, "a room event listener is too slow; events are dropped");
         }
         self.is_behind = is_full;
     }
@@ -165,7 +165,7 @@ async fn run_listener(
     while let Some(event) = events.recv().await {
         let name = event.name();
         if catch_unwind(AssertUnwindSafe(|| listener(event))).is_err() {
-            error!(?namespace, event = name, "a listener to rooms panicked");
+            error!(?namespace, event = name, "a room event listener panicked");
         }
         if events.is_empty() {
             caught_up();

@@ -128,7 +128,8 @@ impl Cluster {
         let warnings = members.into_iter().map(|member| {
             let name = member.name;
             if self.lags().of(member.node).is_lagging() {
-                format!("{name} is slow: direct packets of {own_name} take over {limit} ms to reach it")
+                format!("{name} is slow: direct packets from {own_name} take over {limit} ms to reach \
+                     it")
             } else {
                 format!(
                     "{own_name} has slow links: its direct packets take over {limit} ms to reach {name}"

@@ -346,7 +346,7 @@ impl Adapter {
         metrics::CLIENT_LIMITS.long_room_names.add(1);
         if WARNINGS.admit("room name") {
             let (namespace, bytes, max_bytes) = (&self.name, room.len(), MAX_ROOM_NAME_BYTES);
-            warn!(?namespace, bytes, max_bytes, "join refused, because a room name is too long");
+            warn!(?namespace, bytes, max_bytes, "join rejected, because a room name is too long");
         }
         false
     }

@@ -45,6 +45,6 @@ impl InboundBudget {
 pub(in crate::adapter) fn report_dropped(peer: NodeId, namespace: &Namespace) {
     metrics::DROPS_INBOUND_FULL.add(1);
     if WARNINGS.admit(namespace) {
-        warn!(peer, ?namespace, "dropping messages of other nodes, because too many are waiting");
+        warn!(peer, ?namespace, "dropping messages from other nodes, because too many are waiting");
     }
 }

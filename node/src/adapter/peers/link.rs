@@ -179,7 +179,7 @@ impl PeerLink {
         let ended = loop {
             match replies.message().await {
                 Ok(Some(proto::Nothing {})) => {}
-                Ok(None) => break Status::ok("the peer ended the stream"),
+                Ok(None) => break Status::ok("the peer closed the stream"),
                 Err(status) => break status,
             }
         };

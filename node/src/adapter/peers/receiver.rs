@@ -177,7 +177,7 @@ impl IncomingStream {
     async fn read_after_older(&self, mut reader: FrameReader) -> Status {
         let _guard = self.read_lock.lock().await;
         match self.current.run_until_cancelled(reader.read()).await {
-            Some(Ok(())) => Status::ok("the peer ended the stream"),
+            Some(Ok(())) => Status::ok("the peer closed the stream"),
             Some(Err(status)) => status,
             None => Status::unavailable("this node is stopping, or the peer has a newer stream"),
         }

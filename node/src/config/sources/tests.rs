@@ -245,7 +245,7 @@ fn error_shows_a_value_as_it_was_typed() {
     let error = refused("[engine]\nping_interval = '25 Parsecs'\n", &[], &[]);
     assert!(error.contains(": \"25 Parsecs\" is not a duration"), "{error}");
     let error = refused("[raft]\ndurability = 'Maybe'\n", &[], &[]);
-    assert!(error.ends_with(": \"Maybe\" is none of fsync, os, memory"), "{error}");
+    assert!(error.ends_with(": \"Maybe\" is not one of fsync, os, memory"), "{error}");
     // A number is not the position of a word.
     let error = refused("", &[("FLOTILLA_RAFT__DURABILITY", "1")], &[]);
     assert!(error.ends_with(": raft.durability: 1 is not a string"), "{error}");
@@ -346,7 +346,7 @@ fn help_names_every_section() {
     }
     // The error for an unknown section lists all sections.
     let error = load("[none]", &[], &[]).unwrap_err().to_string();
-    let (_, sections) = error.split_once("there are ").unwrap();
+    let (_, sections) = error.split_once("expected one of ").unwrap();
     let sections = sections.split(", ").filter(|key| setting::find(key).is_none());
     for section in sections {
         assert!(help.contains(&format!("[{section}")), "[{section}] is not in\n{help}");

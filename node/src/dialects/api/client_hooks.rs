@@ -66,7 +66,7 @@ impl ApiHooks {
         };
         let checked = AssertUnwindSafe(async { handler(request).await });
         checked.catch_unwind().await.unwrap_or_else(|_panic| {
-            error!("the handler for requests for the definitions panicked");
+            error!("the handler for API definition requests panicked");
             Err(Refusal::Unsaid)
         })
     }
@@ -144,7 +144,7 @@ async fn run(hooks: &HookList<SocketHook>, socket: &Socket) -> bool {
     for (_, hook) in hooks.load_full().iter() {
         let called = AssertUnwindSafe(async { hook(socket.clone()).await });
         if called.catch_unwind().await.is_err() {
-            error!(socket = %socket.id(), "a hook for clients panicked");
+            error!(socket = %socket.id(), "a client hook panicked");
             has_succeeded = false;
         }
     }

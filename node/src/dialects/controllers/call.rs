@@ -95,8 +95,8 @@ impl Arguments<'_> {
 /// [`SocketServer`](super::SocketServer). Parameters of other types take the client's arguments.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be injected",
-    label = "neither connect, nor disconnect, nor create has arguments of a client",
-    note = "what can be injected implements `FromContext`, or is a `State` or the `SocketServer`"
+    label = "connect, disconnect and create handlers receive no client arguments",
+    note = "an injected type implements `FromContext`, or is a `State` or the `SocketServer`"
 )]
 pub trait Inject: Sized {
     fn inject(call: &Call<'_>) -> Result<Self, ExtractError>;

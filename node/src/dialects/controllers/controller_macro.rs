@@ -49,7 +49,8 @@ pub fn inject<T: Inject>(call: &Call<'_>) -> Result<T, Error> {
             error!(
                 socket = %call.context().socket.id(),
                 parameter,
-                "handler not called: its parameter has no value; SocketServer::state sets a State"
+                "handler not called: its parameter has no value; provide a State with \
+                 SocketServer::state"
             );
         }
         Error::injecting(&error)

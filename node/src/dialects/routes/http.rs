@@ -95,7 +95,7 @@ where
     if !is_json(headers) {
         return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, "the body should be application/json"));
     }
-    one_argument(&body).ok_or((StatusCode::BAD_REQUEST, "the body is no JSON"))
+    one_argument(&body).ok_or((StatusCode::BAD_REQUEST, "the body is not valid JSON"))
 }
 
 /// Parses the body with the rules for packets, because a route can forward the data to clients

@@ -269,7 +269,7 @@ impl Request {
         match failed {
             RouteError::Data(_) => {
                 metrics::EVENTS_REFUSED.add(1);
-                debug!(sid, socket, ?route, error = message, "request does not fit its route");
+                debug!(sid, socket, ?route, error = message, "request does not match its route");
             }
             RouteError::Panicked => error!(socket, ?route, "route panicked"),
             // Most of these errors are messages of the application for its clients. The node

@@ -17,7 +17,7 @@ const REPLACED_SETTINGS: [(&str, &str); 32] = [
     ("authorization", "use Routes::with, or allow_request of io.engine()"),
     ("blacklist", "reserved events reach no route"),
     ("browser client", "use the node's setting socketio.serve_client"),
-    ("browser client cache", "the bundle is read once, at start"),
+    ("browser client cache", "the bundle is read once, at startup"),
     ("browser client etag", "the bundle always has one"),
     ("browser client expires", "clients ask whether the bundle is still the same"),
     ("browser client gzip", "the bundle is always compressed for clients that accept it"),

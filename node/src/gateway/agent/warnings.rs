@@ -32,7 +32,7 @@ pub(super) enum Refused {
 impl Link {
     pub(super) fn warn(&mut self, refused: Refused, code: &str, problem: &str) {
         FRAMES_REFUSED.add(1);
-        debug!(worker = self.hello.name, code, problem, "frame of a worker refused");
+        debug!(worker = self.hello.name, code, problem, "rejected a frame from a worker");
         let (request, socket) = match refused {
             Refused::Frame => (0, 0),
             Refused::Request(request) => (request, 0),
@@ -53,8 +53,8 @@ impl Link {
             warn!(
                 worker = self.hello.name,
                 namespace = ADMIN_NAMESPACE,
-                "the admin UI hides a namespace of a worker; to serve it, start the node with \
-                 --apps gateway. If it is that of instrument(), remove that call"
+                "the admin UI hides a worker's namespace; to serve it, start the node with --apps \
+                 gateway. If instrument() created the namespace, remove that call"
             );
         }
     }

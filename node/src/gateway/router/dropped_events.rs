@@ -41,7 +41,7 @@ pub(super) fn report_unhandled(socket: &Socket, event: &DroppedEvent) {
         DropCause::NoListener => EventProblem::NoListener,
         DropCause::Rejected => EventProblem::Rejected(&event.detail),
         DropCause::HandlerFailed => EventProblem::Failed(&event.detail),
-        DropCause::SocketEnded => EventProblem::Dropped("its worker had ended the socket"),
+        DropCause::SocketEnded => EventProblem::Dropped("its worker had disconnected the socket"),
         DropCause::Cut => EventProblem::Dropped("its worker stopped while the handler ran"),
         DropCause::ConnectionFailed => return socket.report_failed_connection(&event.detail),
         DropCause::LoginFailed => return socket.report_failed_login(&event.detail),

@@ -81,7 +81,7 @@ fn answer_of(verdict: &str, worker: AskedWorker, sid: ByteString) -> Answer {
         Err(error) => {
             static WARNINGS: WarningLimit = WarningLimit::new();
             if WARNINGS.admit("") {
-                warn!(%error, "responded with 500, because a worker's answer to a request is invalid");
+                warn!(%error, "responded with 500, because a worker's response to a request is invalid");
             }
             let mut response = Response::new(error.to_string().into());
             *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;

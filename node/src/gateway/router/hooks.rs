@@ -129,7 +129,7 @@ impl Gateway {
                 .route_for(socket, |router, it, _| router.handle_event(it, ack_id, event, now))
             {
                 DROPS_EVENT_ENDED.add(1);
-                socket.report(Activity::EventDropped(payload, "its socket had ended"));
+                socket.report(Activity::EventDropped(payload, "its socket had disconnected"));
             }
         }));
         let gateway = self.clone();

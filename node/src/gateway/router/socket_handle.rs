@@ -156,7 +156,7 @@ impl SocketHandle {
             SocketStep::FailCheck(refusal) => self.fail_check(refusal.as_deref()),
             SocketStep::Refuse(error) => {
                 let sid = &socket.handshake().sid;
-                debug!(%sid, socket = %socket.id(), %error, "a worker refused a connected socket");
+                debug!(%sid, socket = %socket.id(), %error, "a worker rejected a connected socket");
                 socket.disconnect(false);
             }
             SocketStep::Act(action) => match *action {

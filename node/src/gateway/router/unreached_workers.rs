@@ -73,7 +73,7 @@ impl Gateway {
         SOCKETS_UNSERVED.add(1);
         static WARNINGS: WarningLimit = WarningLimit::new();
         if WARNINGS.admit("") {
-            warn!("turning away clients whose worker this node cannot reach");
+            warn!("rejecting clients whose worker this node cannot reach");
         }
     }
 

@@ -74,8 +74,8 @@ fn usual_forms_of_files_are_read() {
 #[test]
 fn unusable_file_is_refused_with_the_cause() {
     for (change, cause) in [
-        ("new_key key.pem", "key.pem does not fit the certificate"),
-        ("cat mid.pem leaf.pem >chain.pem", "chain.pem has the certificate of the key as number 2"),
+        ("new_key key.pem", "key.pem does not match the certificate"),
+        ("cat mid.pem leaf.pem >chain.pem", "chain.pem has the key's certificate at position 2"),
         ("new_key key.pem P-521; issue", "chain.pem is for a key of ECDSA P-521"),
         ("openssl genrsa -out key.pem 1024; issue", "is for a key of RSA with 1024 bits"),
         ("openssl pkey -in mid.key -aes128 -passout pass:abcd >key.pem", "with a passphrase"),
@@ -83,7 +83,7 @@ fn unusable_file_is_refused_with_the_cause() {
         ("cp leaf.pem key.pem", "it has the section CERTIFICATE"),
         ("openssl x509 -in leaf.pem -outform DER >chain.pem", "it is binary"),
         ("openssl crl2pkcs7 -nocrl -certfile leaf.pem >chain.pem", "openssl pkcs7 -print_certs"),
-        ("openssl base64 -in leaf.pem >chain.pem", "it is encoded once more"),
+        ("openssl base64 -in leaf.pem >chain.pem", "it is Base64-encoded a second time"),
         (": >key.pem", "it is empty"),
         ("(cat leaf.pem; sed '$d' mid.pem) >chain.pem", "certificate 2 lacks its line -----END"),
         ("sed 3d leaf.pem >chain.pem", "certificate 1 is incomplete"),

@@ -24,8 +24,8 @@ impl Identity {
                     "is for a key of {kind}, which is not supported; {SUPPORTED_KEYS}"
                 )),
                 None => key.error(&format!(
-                    "has a key that is damaged, lacks its public half, or is of another kind than \
-                     the certificate; {SUPPORTED_KEYS}"
+                    "has a key that is damaged, lacks its public half, or is of a different type \
+                     than the certificate; {SUPPORTED_KEYS}"
                 )),
             }
         })?;
@@ -33,7 +33,7 @@ impl Identity {
             Some(0) => {}
             Some(index) => {
                 return Err(certificate.error(&format!(
-                    "has the certificate of the key as number {}; put it first, and then its issuers",
+                    "has the key's certificate at position {}; put it first, and then its issuers",
                     index + 1
                 )));
             }
@@ -44,7 +44,7 @@ impl Identity {
             }
             None => {
                 return Err(key.error(&format!(
-                    "does not fit the certificate in {}; set the key for which it was issued",
+                    "does not match the certificate in {}; set the key for which it was issued",
                     certificate.path().display()
                 )));
             }
@@ -56,7 +56,7 @@ impl Identity {
             ));
         }
         if let Err(error) = ParsedCertificate::try_from(&chain[0]) {
-            let problem = format!("has a certificate that TLS refuses ({error}); issue it again");
+            let problem = format!("has a certificate that TLS rejects ({error}); issue it again");
             return Err(certificate.error(&problem));
         }
         Ok(Self(Arc::new(CertifiedKey::new(chain, signer))))

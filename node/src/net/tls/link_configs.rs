@@ -128,14 +128,14 @@ fn own_refusal(
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            "has a signature that nodes cannot verify; let a CA with a key of RSA, P-256 or P-384 \
-             sign it with SHA-256 or SHA-384"
+            "has a signature that nodes cannot verify; have it signed by a CA with an RSA, P-256 \
+             or P-384 key, using SHA-256 or SHA-384"
         }
         // rustls has no variant for this error of webpki.
         CertificateError::Other(other) if format!("{other:?}").contains("CaUsedAsEndEntity") => {
             "is the certificate of a CA; issue one with basicConstraints = CA:FALSE"
         }
-        error => return Some(format!("is refused by other nodes ({error}); issue it again")),
+        error => return Some(format!("is rejected by other nodes ({error}); issue it again")),
     };
     Some(problem.to_owned())
 }

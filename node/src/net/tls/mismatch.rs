@@ -20,7 +20,8 @@ const ALERT_RECORD: u8 = 21;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const SETTINGS_FRAME: u8 = 4;
 
-const ENCRYPTED: &str = "the other node encrypts: set cluster.secret or cluster.tls here as there";
+const ENCRYPTED: &str =
+    "the other node encrypts: set cluster.secret or cluster.tls on this node to match it";
 
 /// What an operator can do, if the node at `address` does not fit the settings `own`.
 pub(in crate::net) async fn find_mismatch(own: Option<NodeTls>, address: String) -> Option<String> {

@@ -119,7 +119,7 @@ impl NodeTls {
         let accepted = acceptor.accept(stream).await;
         match &accepted {
             Ok(_) if self.0.accepted.clear(&peer.to_string()) => {
-                info!(%peer, "connection of a node is accepted again");
+                info!(%peer, "connection from a node is accepted again");
             }
             Err(error) if tls_error(error).is_some() => self.refuse(peer, &reason(error)),
             // All is well, or the stream has ended.
@@ -139,13 +139,13 @@ impl NodeTls {
     fn refuse(&self, peer: IpAddr, reason: &str) {
         NODE_CONNECTIONS_REFUSED.unauthenticated.add(1);
         if self.0.accepted.add(&peer.to_string(), true, Instant::now()) {
-            warn!(%peer, reason, "connection of a node is refused");
+            warn!(%peer, reason, "connection from a node is rejected");
         }
     }
 }
 
-pub(super) const NOT_ENCRYPTED: &str =
-    "the other node does not encrypt: set cluster.secret or cluster.tls there as here";
+pub(super) const NOT_ENCRYPTED: &str = "the other node does not encrypt: set cluster.secret or cluster.tls on that node to match \
+     this one";
 
 /// The error of TLS, if the stream itself has not failed.
 pub(super) fn tls_error(error: &io::Error) -> Option<&Error> {
@@ -155,19 +155,19 @@ pub(super) fn tls_error(error: &io::Error) -> Option<&Error> {
 /// Says what an operator can do about a failed handshake.
 pub(super) fn reason(error: &io::Error) -> String {
     let Some(error) = tls_error(error) else {
-        return format!("the other node closes the connection; if this goes on, {NOT_ENCRYPTED}");
+        return format!("the other node closes the connection; if this continues, {NOT_ENCRYPTED}");
     };
     match error {
         Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure)
         | Error::AlertReceived(AlertDescription::AccessDenied) => {
-            "the other node has another secret: set the same cluster.secret on both".to_owned()
+            "the other node has a different secret: set the same cluster.secret on both".to_owned()
         }
         Error::InvalidMessage(_) => NOT_ENCRYPTED.to_owned(),
         Error::PeerIncompatible(_) | Error::AlertReceived(AlertDescription::HandshakeFailure) => {
             "only one node has cluster.secret, or cluster.tls: set the same on both".to_owned()
         }
         Error::AlertReceived(alert) => {
-            format!("the other node refuses the certificate in cluster.tls: {alert:?}")
+            format!("the other node rejects the certificate in cluster.tls: {alert:?}")
         }
         // The library's messages contain the current time, so each would count as a new reason.
         Error::InvalidCertificate(CertificateError::ExpiredContext { .. }) => {

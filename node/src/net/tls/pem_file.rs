@@ -117,7 +117,7 @@ fn content(text: &str, conversion: &str) -> String {
             "" => "it is empty".to_owned(),
             // "-----BEGIN" in Base64, as a Secret of Kubernetes shows it.
             text if text.starts_with("LS0tLS1CRUdJT") => {
-                "it is encoded once more; `base64 -d FILE` decodes it".to_owned()
+                "it is Base64-encoded a second time; `base64 -d FILE` decodes it".to_owned()
             }
             text if text.contains('\0') || text.contains('\u{2}') => format!(
                 "it is binary; `{conversion}` converts DER, and `openssl pkcs12 -nodes -in FILE` \

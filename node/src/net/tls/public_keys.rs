@@ -21,7 +21,8 @@ pub(crate) fn public_keys_in(file: &[u8]) -> Result<Vec<Value>, &'static str> {
     }
     let keys = sections.iter().map(|section| jwk_of(&section.decode().ok()?));
     keys.collect::<Option<_>>().ok_or(
-        "a key of the file is damaged, or is none of RSA, P-256, P-384 and Ed25519; copy it again",
+        "a key in the file is damaged, or is not an RSA, P-256, P-384 or Ed25519 key; copy it \
+         again",
     )
 }
 

@@ -94,7 +94,7 @@ impl<T: Clone> Reloaded<T> {
             }
             Err(error) if state.failure.as_ref() == Some(&error) => {}
             Err(error) => {
-                warn!(%error, "changed certificate cannot be used, the old one stays");
+                warn!(%error, "changed certificate cannot be used; keeping the old one");
                 state.failure = Some(error);
             }
         }

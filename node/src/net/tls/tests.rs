@@ -96,7 +96,7 @@ async fn each_mismatch_of_encryption_is_named_with_its_fix() {
     for (from, to, expected) in [
         (&None, &old, Some("the other node encrypts")),
         (&old, &None, Some("the other node does not encrypt")),
-        (&old, &new, Some("the other node has another secret")),
+        (&old, &new, Some("the other node has a different secret")),
         (&None, &None, None),
         (&old, &old, None),
         (&lenient, &None, None),

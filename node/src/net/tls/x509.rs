@@ -16,7 +16,7 @@ use x509_parser::public_key::PublicKey;
 
 /// The fix for a key of another kind.
 pub(super) const SUPPORTED_KEYS: &str =
-    "use a key of ECDSA P-256 or P-384, Ed25519, or RSA with 2048, 3072 or 4096 bits";
+    "use an ECDSA P-256 or P-384 key, an Ed25519 key, or an RSA key with 2048, 3072 or 4096 bits";
 
 /// A value of the extension "extended key usage".
 #[derive(Clone, Copy)]

@@ -23,12 +23,12 @@ fn has_token(headers: &HeaderMap, token: &AdminToken) -> bool {
 /// Why a request may not change anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum AccessDenied {
-    #[error("send the header `Authorization: Bearer` with the token of admin.token")]
+    #[error("send the header `Authorization: Bearer` with the value of admin.token")]
     NoToken,
-    #[error("send this request from the machine of the node, or set admin.token")]
+    #[error("send this request from the node's own machine, or set admin.token")]
     NotLocal,
     #[error(
-        "a request with the header {0} comes from a web page or through a proxy, and needs a token; set admin.token"
+        "a request with the header {0} comes from a browser or through a proxy, and needs a token; set admin.token"
     )]
     Relayed(&'static str),
 }

@@ -287,7 +287,8 @@ impl Admin {
             "/drain" | "/leave" | "/remove" => not_allowed("POST"),
             _ => plain(
                 StatusCode::NOT_FOUND,
-                "there are /metrics, /healthz, /readyz, /status, /drain, /leave and /remove\n",
+                "the available paths are /metrics, /healthz, /readyz, /status, /drain, /leave and \
+                 /remove\n",
             ),
         }
     }

@@ -40,7 +40,7 @@ pub(crate) use standard_error::{
 pub enum LogError {
     #[error("log.filter must be a filter such as info or warn,flotilla::raft=debug")]
     Filter(#[from] ParseError),
-    #[error("the program has a logger already; start only one, before the node")]
+    #[error("the process already has a logger; start only one, before the node")]
     Installed(#[from] tracing::subscriber::SetGlobalDefaultError),
 }
 
@@ -191,7 +191,7 @@ fn write_own_metrics(io: &Io, text: &mut String) {
     for render in io.own_metrics().iter() {
         match catch_unwind(AssertUnwindSafe(|| render())) {
             Ok(own) => text.extend(["\n", own.trim_end(), "\n"]),
-            Err(_panic) => error!("the function of add_metrics panicked"),
+            Err(_panic) => error!("the function passed to add_metrics panicked"),
         }
     }
 }

@@ -140,7 +140,7 @@ pub(crate) fn unread_log_warning(node: &str) -> Option<String> {
     let blocked = queue()?.blocked_for();
     (blocked >= STALL_TIME).then(|| {
         format!(
-            "nobody has read the log of {node} for {} s, so it may lose lines. Check the program \
+            "nobody has read the log of {node} for {} s, so it may lose lines. Check the process \
              that reads its standard error, such as journald or the container runtime",
             blocked.as_secs()
         )

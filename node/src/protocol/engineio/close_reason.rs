@@ -189,13 +189,13 @@ pub(crate) enum ServerCause {
     OutboxPackets,
     #[error("all outboxes together exceeded outbox.max_total_bytes")]
     TotalOutboxBytes,
-    #[error("this node stops")]
+    #[error("this node is stopping")]
     Drained,
-    #[error("the node that relays the websocket stops")]
+    #[error("the node that relays the websocket is stopping")]
     RelayDrained,
     #[error("a rebalance moves the client to another node")]
     Rebalanced,
-    #[error("this node stops, and cannot wait for the client any longer")]
+    #[error("this node is stopping, and cannot wait for the client any longer")]
     CutOff,
     #[error("the application closed the server")]
     ServerClosed,
@@ -215,7 +215,7 @@ pub(crate) enum ServerCause {
     ConnClosed,
     #[error("a worker closed it, or its key has moved to another worker")]
     WorkerClosed,
-    #[error("its worker stops, and lets the client reconnect")]
+    #[error("its worker is stopping, and lets the client reconnect")]
     WorkerHandover,
     #[error("it may have missed packets of a kept adapter while it had no worker")]
     KeptAdapter,
@@ -236,7 +236,7 @@ pub(crate) enum ServerCause {
     SessionUnavailable,
     #[error("middleware has asked the client to try again")]
     MiddlewareRetry,
-    #[error("all sessions together have session.max_total_bytes")]
+    #[error("all sessions together have reached session.max_total_bytes")]
     SessionsFull,
     #[error("the cluster did not commit a new socket")]
     SocketNotCommitted,
@@ -246,9 +246,9 @@ pub(crate) enum ServerCause {
     TokenExpiring,
     #[error("a backend has revoked the client's token")]
     TokenRevoked,
-    #[error("the client must connect again, to show a new token")]
+    #[error("the client must reconnect with a new token")]
     AskedToReconnect,
-    #[error("the rights of the client's token were applied only in part")]
+    #[error("the permissions in the client's token were only partly applied")]
     RightsIncomplete,
     #[error("the keys of auth.jwks were unavailable, or may be out of date")]
     TokenKeysUnavailable,

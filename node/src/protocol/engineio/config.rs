@@ -119,7 +119,7 @@ impl EngineConfig {
         require(
             is_path(&self.path),
             "path",
-            "must be a path as it stands in a URL, without query; a space is %20 there",
+            "must be a path as it appears in a URL, without a query; write a space as %20",
         )?;
         require(!self.ping_interval.is_zero(), "ping_interval", "must be more than zero")?;
         require(!self.ping_timeout.is_zero(), "ping_timeout", "must be more than zero")?;

@@ -199,7 +199,7 @@ pub(super) fn check_origins(origins: &[String], key: &'static str) -> Result<(),
                 origin == "*" || is_origin(origin),
                 key,
                 "must be origins as browsers send them, such as https://example.com or \
-                 http://localhost:3000: in lower case, without a path and a slash at the end",
+                 http://localhost:3000: in lower case, without a path or a trailing slash",
             )?,
         }
     }

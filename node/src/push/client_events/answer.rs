@@ -68,8 +68,8 @@ fn content(body: &[u8], status: StatusCode) -> &[u8] {
         let text = String::from_utf8_lossy(body);
         warn!(
             body = ?shorten(&text),
-            "the body of the webhook's response is ignored, and the client gets the ack of a \
-             success; report a failure by the status"
+            "the body of the webhook's response is ignored, and the client gets a success ack; \
+             report a failure with the HTTP status"
         );
     }
     b"{}"
@@ -99,7 +99,7 @@ fn read_answer(body: &[u8], namespace: &str) -> Result<BackendAnswer, CallError>
             let (text, error) = (String::from_utf8_lossy(body), error.to_string());
             let (start, error) = (shorten(&text), shorten(&error));
             CallError::bad(format!(
-                "must be empty or a JSON object ({error}), and begins {start:?}"
+                "must be empty or a JSON object ({error}), but begins with {start:?}"
             ))
         })?;
     let [ack, attachments, calls] = ["ack", "attachments", "calls"]
@@ -109,7 +109,7 @@ fn read_answer(body: &[u8], namespace: &str) -> Result<BackendAnswer, CallError>
     {
         warn!(
             field = shorten(field),
-            "a field of the webhook's answer is ignored; use ack or calls"
+            "a field in the webhook's response is ignored; use ack or calls"
         );
     }
     let mut calls = calls.optional(writes)?.unwrap_or_default();

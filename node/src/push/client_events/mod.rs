@@ -225,7 +225,7 @@ impl ClientEvents {
             return BackendAnswer::read(&head, &body, socket.namespace_name())
                 .and_then(|answer| answer.check_packets(&self.push.io).map(|()| answer))
                 .map_err(|error| {
-                    Failure::new("answer", format!("its answer is invalid: {error}"))
+                    Failure::new("answer", format!("its response is invalid: {error}"))
                 });
         }
         let is_temporary =
@@ -332,7 +332,7 @@ impl ClientEvents {
         if let Some(hint) = answer.fields.get("hint").and_then(Value::as_str)
             && WARNINGS.admit("hint")
         {
-            warn!(backend = self.webhook.host(), hint, "a call of the backend has a problem");
+            warn!(backend = self.webhook.host(), hint, "a call from the backend has a problem");
         }
         if !answer.failed_joins.is_empty() && WARNINGS.admit("join") {
             let failed = answer.failed_joins.iter();
@@ -341,7 +341,7 @@ impl ClientEvents {
                 calls = ?failed.clone().map(|it| first_call + it.call).collect::<Vec<_>>(),
                 sockets = failed.map(|it| it.sockets).sum::<usize>(),
                 max_rooms = MAX_ROOMS,
-                "a join of the backend has left out sockets that would be in too many rooms"
+                "a join from the backend has left out sockets that would be in too many rooms"
             );
         }
         Ok(())
@@ -349,7 +349,7 @@ impl ClientEvents {
 
     fn note_success(&self) {
         if self.log().handle_success(Instant::now()) {
-            info!(backend = self.webhook.host(), "backend answers events of clients again");
+            info!(backend = self.webhook.host(), "backend handles client events again");
         }
     }
 

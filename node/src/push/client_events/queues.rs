@@ -196,7 +196,10 @@ impl WaitingEvent<'_> {
             && self.arrived.elapsed() > self.queues.timeout
             && self.queues.pending.locked_despite_panics().bytes > MAX_BYTES
         {
-            return Err(Failure::new("backlog", "too many events wait; set limits.event_rate"));
+            return Err(Failure::new(
+                "backlog",
+                "too many events are waiting; set limits.event_rate",
+            ));
         }
         if has_ended && self.may_be_overtaken().await {
             let problem = "this node was cut off, and another one may have sent later events";

@@ -192,7 +192,7 @@ impl PresenceTasks {
             let steps;
             (tracker, steps) = match compared.await {
                 Ok(result) => result,
-                Err(error) => return error!(%error, "the comparison of presence has failed"),
+                Err(error) => return error!(%error, "presence reconciliation has failed"),
             };
             self.propose(&mut tracker, steps).await;
         }
@@ -213,7 +213,7 @@ impl PresenceTasks {
             let outcome = receipt.await;
             let (version, cancelled) = read();
             if version != wanted {
-                return debug!(?outcome, "a step of presence was not applied");
+                return debug!(?outcome, "a presence update was not applied");
             }
             tracker.handle_applied(version);
             CANCELLED_EVENTS.add(cancelled.saturating_sub(cancelled_before));

@@ -89,7 +89,7 @@ impl PresenceTasks {
                 }
                 if pacing.must_name_event() {
                     let event = describe(&oldest);
-                    warn!(backend, %event, problem, "one event of presence keeps failing");
+                    warn!(backend, %event, problem, "one presence event keeps failing");
                 }
                 tokio::select! {
                     biased;
@@ -101,12 +101,12 @@ impl PresenceTasks {
             pacing.handle_success(began.elapsed(), self.settings.timeout);
             PRESENCE_BATCHES.confirmed.add(1);
             if log.handle_success(Instant::now()) {
-                info!(backend, "backend takes events of presence again");
+                info!(backend, "backend accepts presence events again");
             }
             match self.raft().proposals().enqueue(Change::PresenceTold { end }).await {
                 Ok(_) => CONFIRMED_EVENTS.add(count as u64),
                 Err(error) => {
-                    debug!(%error, "the backend will get these events of presence again");
+                    debug!(%error, "the backend will get these presence events again");
                     sleep(FIRST_PAUSE).await;
                 }
             }
@@ -183,7 +183,7 @@ pub(crate) fn backlog_problem(queue: &EventQueue, now_ms: u64) -> Option<String>
     let event = describe(&PresenceEvent::new(seq, oldest));
     (seconds >= BACKLOG_SECONDS).then(|| {
         format!(
-            "the backend is {seconds} s behind the events of presence; the oldest of {count} is \
+            "the backend is {seconds} s behind on presence events; the oldest of {count} is \
              {event}; see the leader's log"
         )
     })

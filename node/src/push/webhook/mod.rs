@@ -129,7 +129,7 @@ pub(super) async fn read_body(body: Incoming, max_bytes: usize) -> Result<Bytes,
     match Limited::new(body, max_bytes).collect().await {
         Ok(body) => Ok(body.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => {
-            Err(Failure::new("size", format!("its answer has more than {max_bytes} bytes")))
+            Err(Failure::new("size", format!("its response has more than {max_bytes} bytes")))
         }
         Err(error) => Err(unreachable_backend(&*error)),
     }
@@ -140,22 +140,29 @@ pub(super) fn wrong_status(status: StatusCode) -> Failure {
     let (kind, advice) = match status.as_u16() {
         300..=399 => (
             "redirect",
-            "; nodes follow no redirect, so put its target into webhook.url, or exempt the route \
-             from logins",
+            "; nodes do not follow redirects, so put its target into webhook.url, or exempt the \
+             route from authentication",
         ),
-        400 => ("host", "; if your code did not, allow the host of webhook.url (ALLOWED_HOSTS)"),
+        400 => (
+            "host",
+            "; if your handler did not send this status, allow the host of webhook.url \
+             (ALLOWED_HOSTS)",
+        ),
         401 => ("access", "; check that it has one of webhook.secrets"),
         403 => (
             "forbidden",
-            "; if your code did not, exempt the route from CSRF and host checks, and check \
-             webhook.secrets",
+            "; if your handler did not send this status, exempt the route from CSRF and host \
+             checks, and check webhook.secrets",
         ),
-        419 | 422 => ("csrf", "; if your code did not, exempt the route from the CSRF check"),
-        413 => ("request size", "; raise its limit for the size of a request"),
-        404 | 405 => ("path", "; check that webhook.url takes POST"),
+        419 | 422 => (
+            "csrf",
+            "; if your handler did not send this status, exempt the route from the CSRF check",
+        ),
+        413 => ("request size", "; raise its request size limit"),
+        404 | 405 => ("path", "; check that webhook.url accepts POST"),
         _ => ("status", ""),
     };
-    Failure::new(kind, format!("it answers {status}{advice}"))
+    Failure::new(kind, format!("it responds with {status}{advice}"))
 }
 
 /// The header `Retry-After` has seconds or a date.

@@ -48,13 +48,13 @@ impl FailureCause {
     /// Logs and counts a change that was never sent. Returns the error for its caller.
     pub(crate) fn report_change(self, change: &Change) -> ErrorKind {
         let kind = change.kind_name();
-        debug!(kind, cause = ?self, "refused a change");
+        debug!(kind, cause = ?self, "rejected a change");
         match self {
             Self::LevelTooLow { needed, level } => {
-                error!(kind, %needed, %level, "refused a change that needs a higher feature level");
+                error!(kind, %needed, %level, "rejected a change that needs a higher feature level");
             }
             Self::TooLarge { bytes, max_bytes } => TOO_LARGE_LOGGED.call_once(|| {
-                warn!(kind, bytes, max_bytes, "refused a change that is too large to replicate");
+                warn!(kind, bytes, max_bytes, "rejected a change that is too large to replicate");
             }),
             _ => {}
         }

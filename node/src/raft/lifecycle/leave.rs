@@ -45,7 +45,7 @@ impl Raft {
         self.shared.member_state.begin_drain();
         let announced = self.shared.proposals.enqueue(Change::NodeDraining);
         if !matches!(self.unless_quorum_lost(DRAIN_STEP, announced).await, Some(Ok(_))) {
-            warn!("could not tell the cluster that this node drains");
+            warn!("could not tell the cluster that this node is draining");
         }
     }
 

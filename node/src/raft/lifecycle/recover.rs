@@ -52,7 +52,7 @@ pub(crate) async fn recover(
     data.damage.iter().for_each(|damage| report(damage));
     if !is_half_done {
         if before.exists() {
-            let error = format!("{} is there already: move it away first", before.display());
+            let error = format!("{} already exists: move it away first", before.display());
             return Err(failed(io::Error::new(io::ErrorKind::AlreadyExists, error)));
         }
         write_new_cluster(&new, &data).await.map_err(failed)?;

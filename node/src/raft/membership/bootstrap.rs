@@ -49,9 +49,9 @@ const NO_LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// For how many leases an empty node waits for a cluster without a quorum, before it reports that.
 const LEASES_UNTIL_REPORT: u32 = 3;
 
-const NEEDS_COUNT: &str = "this node has found no cluster, and forms none, because a seed is a DNS \
-    name and cluster.bootstrap_expect is not set. Set it to the number of nodes that form the \
-    cluster, such as 3, or to 1 for a single node";
+const NEEDS_COUNT: &str = "this node has found no cluster, and does not form one, because a seed \
+    is a DNS name and cluster.bootstrap_expect is not set. Set it to the number of nodes that \
+    form the cluster, such as 3, or to 1 for a single node";
 
 /// What an empty node remembers between its attempts to find or form a cluster.
 #[derive(Default)]

@@ -33,7 +33,7 @@ pub struct GroupMember {
 pub(crate) enum RemoveError {
     #[error("it is alive, or was until a few seconds ago; stop it first")]
     Alive,
-    #[error("the cluster has no leader that answers; nothing can be removed without a quorum")]
+    #[error("the cluster has no leader that responds; nothing can be removed without a quorum")]
     NoLeader,
     #[error("the cluster has not agreed to it in time, but may do so later; look at its status")]
     Timeout,

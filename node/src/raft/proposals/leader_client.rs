@@ -271,7 +271,7 @@ pub(crate) async fn propose_here(
         Some(Ok(written)) => Ok(written.data),
         Some(Err(ClientWriteError::LogEntryDiscarded(_))) => Err(AttemptError::Unknown),
         Some(Err(error)) => {
-            debug!(%error, "this node's log refused a proposal");
+            debug!(%error, "this node's log rejected a proposal");
             // Usually the leader has not heard from a quorum yet. That takes a moment.
             tokio::time::sleep(REFUSED_PAUSE).await;
             Err(AttemptError::NotSent)

@@ -303,7 +303,7 @@ impl<P: Propose> ProposeTask<P> {
         if result.refused {
             warn!(
                 incarnation = proposal.incarnation,
-                "the cluster refused a proposal of this node"
+                "the cluster rejected a proposal from this node"
             );
         }
         let until = proposal.deadline.max(Instant::now() + OWN_LOG_TIMEOUT);

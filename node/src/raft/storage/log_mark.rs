@@ -75,7 +75,7 @@ pub(in crate::raft) async fn keep_log_mark(
         match written {
             Ok(()) => marked = Some(index),
             // A disk that fails ends consensus, which reports the error.
-            failed => debug!(?failed, "could not note the end of the log"),
+            failed => debug!(?failed, "could not record the end of the log"),
         }
     }
 }

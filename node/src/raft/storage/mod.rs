@@ -165,7 +165,10 @@ impl Storage {
         fs::create_dir_all(path)?;
         let boot = system::machine_boot();
         if durability == Durability::Os && boot.is_none() {
-            tracing::warn!("this system does not show reboots; use raft.durability = \"fsync\"");
+            tracing::warn!(
+                "this system does not let the node detect a reboot; use raft.durability = \
+                 \"fsync\""
+            );
         }
         let machine = if durability == Durability::Os { boot.clone() } else { None };
         let Some(identity) = Identity::read(path)? else {

@@ -159,7 +159,8 @@ async fn copy_of_a_data_directory_stays_out_beside_its_original_and_in_its_place
     let incarnation = original.raft.incarnation();
 
     let copy = machines.start(3).await;
-    is_kept_out(&copy, &format!("the data_dir of n3 is a copy of that of n{machine}")).await;
+    is_kept_out(&copy, &format!("the data_dir of n3 is a copy of the data_dir of n{machine}"))
+        .await;
     reports(&nodes[0], "is a copy").await;
     assert_eq!(original.raft.proposals().enqueue(packet("on")).await, Ok(Outcome::Applied));
     assert_eq!(original.raft.incarnation(), incarnation);
@@ -190,7 +191,7 @@ async fn clone_gets_the_address_of_no_member_that_responds() {
 
     let request = proto::MeetRequest { from: clone_of(leading), ..Default::default() };
     membership::meet(&witness.raft.shared, request).await;
-    reports(witness, &format!("clone{leading} is a copy of that of n{leading}")).await;
+    reports(witness, &format!("clone{leading} is a copy of the data_dir of n{leading}")).await;
     assert!(!witness.raft.shared.client_pool.has_learned(nodes[leading].raft.node_id(), &address));
 
     let shared = &nodes[leading].raft.shared;

@@ -159,16 +159,16 @@ impl AuthConfig {
 
     pub(crate) fn check(&self) -> Result<(), InvalidSetting> {
         let is_name = |name: &String| name == "*" || (name.starts_with('/') && !name.contains(','));
-        let problem = "must be names with a slash, such as \"/chat\", or \"*\" for all";
+        let problem = "must be names that start with a slash, such as \"/chat\", or \"*\" for all";
         require(self.namespaces.iter().all(is_name), "namespaces", problem)?;
-        let problem = "has a pattern, but takes only names, so the namespaces that it matches \
-                       would need no token; list each name, or write \"*\" for all";
+        let problem = "contains a pattern, but accepts only names, so the namespaces that it \
+                       matches would need no token; list each name, or write \"*\" for all";
         require(!self.namespaces.iter().any(|name| is_pattern(name)), "namespaces", problem)?;
-        let problem = "has a public key, with which anybody could sign tokens; save it as a file \
-                       in PEM, and name that file in auth.jwks";
+        let problem = "contains a public key, with which anybody could sign tokens; save it as a \
+                       PEM file, and name that file in auth.jwks";
         require(!self.secrets.iter().any(|it| is_public_key(it.as_bytes())), "secrets", problem)?;
         let is_long = |secret: &Secret| secret.as_bytes().len() >= MIN_SECRET_BYTES;
-        let problem = "a secret has at least 32 characters; `flotilla secret` prints one";
+        let problem = "a secret must have at least 32 characters; `flotilla secret` prints one";
         require(self.secrets.iter().all(is_long), "secrets", problem)?;
         self.check_jwks()?;
         self.check_claims()?;
@@ -197,18 +197,18 @@ impl AuthConfig {
             None => std::path::Path::new(jwks).is_file(),
         };
         require(is_usable, "jwks", "must be a URL that begins with https://, or a file")?;
-        let problem = "is loaded without TLS, so anybody on the way can replace the keys and log \
-                       in as any user; use https://, or set auth.jwks_allow_plain if you trust \
-                       this network";
+        let problem = "is loaded without TLS, so anybody on the network path can replace the keys \
+                       and log in as any user; use https://, or set auth.jwks_allow_plain if you \
+                       trust this network";
         require(self.jwks_allow_plain || !self.is_jwks_exposed(), "jwks", problem)?;
         if self.has_pem_file()? {
             return Ok(());
         }
-        let problem = "is needed with auth.jwks: a provider signs tokens for others, too. \
-                       Only a file in PEM needs none";
+        let problem = "is needed with auth.jwks: a provider signs tokens for other applications, \
+                       too. Only a PEM file does not need it";
         require(!self.issuer.is_empty(), "issuer", problem)?;
-        let problem = "is needed with auth.jwks: a provider signs tokens for others, too. \
-                       If its tokens have no aud, name another claim in auth.claims.audience";
+        let problem = "is needed with auth.jwks: a provider signs tokens for other applications, \
+                       too. If its tokens have no aud, name another claim in auth.claims.audience";
         require(!self.audience.is_empty(), "audience", problem)
     }
 
@@ -246,7 +246,7 @@ impl AuthConfig {
         if !login.is_empty() {
             let is_own = ![user, session, rooms, may_join].contains(&login);
             require(is_own, "claims.login", "must name a claim of its own, such as sid")?;
-            let problem = "needs auth.max_lifetime, such as \"1h\", which says how long the \
+            let problem = "needs auth.max_lifetime, such as \"1h\", which sets how long the \
                            cluster keeps each logout";
             require(self.max_lifetime.is_some(), "claims.login", problem)?;
         }
@@ -264,7 +264,7 @@ impl AuthConfig {
     /// The keys and problems of values that are probably mistakes.
     pub(crate) fn warnings(&self) -> impl Iterator<Item = (&'static str, &'static str)> + use<> {
         let has_comma = |texts: &[String]| matches!(texts, [text] if text.contains(','));
-        let one_text = "has a comma, but counts as one text; write a list as [\"a\", \"b\"]";
+        let one_text = "has a comma, but is treated as one string; write a list as [\"a\", \"b\"]";
         let warnings = [
             (has_comma(&self.issuer), "auth.issuer", one_text),
             (has_comma(&self.audience), "auth.audience", one_text),

@@ -58,8 +58,8 @@ impl KeysStatus {
     /// The line for the status of a node.
     pub(crate) fn problem(&self, node: &str) -> Option<String> {
         let effect = match self.usable {
-            0 => "admits no token of the provider",
-            _ => "uses the keys that it had",
+            0 => "rejects all tokens from the provider",
+            _ => "keeps using the previous keys",
         };
         Some(format!("{node} cannot load auth.jwks, and {effect}: {}", self.failure.as_ref()?))
     }
@@ -182,9 +182,9 @@ impl Jwks {
         let old = old.unwrap_or_default();
         for key in keys.skipped.iter().filter(|key| !old.skipped.contains(key)) {
             if key.is_usual() {
-                info!(%key, "a key of auth.jwks is skipped");
+                info!(%key, "a key in auth.jwks is skipped");
             } else {
-                warn!(%key, "a key of auth.jwks is skipped");
+                warn!(%key, "a key in auth.jwks is skipped");
             }
         }
     }

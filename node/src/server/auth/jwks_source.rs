@@ -46,7 +46,7 @@ pub(super) async fn read(config: &AuthConfig) -> Result<Document, LoadFailure> {
             None => read_file(config.jwks.as_deref().unwrap_or_default()).await,
         }
     };
-    let late = |_elapsed| Err(with_advice("no complete answer within 5 s", config).into());
+    let late = |_elapsed| Err(with_advice("no complete response within 5 s", config).into());
     tokio::time::timeout(TIMEOUT, read).await.unwrap_or_else(late)
 }
 
@@ -85,7 +85,7 @@ async fn request(url: http::Uri, config: &AuthConfig) -> Result<Document, LoadFa
         } else {
             format!(", and asks to wait {} s", retry_after.as_secs())
         };
-        let reason = format!("the answer is {}{advice}", head.status);
+        let reason = format!("the response is {}{advice}", head.status);
         return Err(LoadFailure { reason, retry_after });
     }
     let body = Limited::new(body, MAX_BYTES).collect().await;
@@ -97,8 +97,7 @@ async fn request(url: http::Uri, config: &AuthConfig) -> Result<Document, LoadFa
 /// Adds the usual fix to the reason why there is no answer.
 fn with_advice(reason: &str, config: &AuthConfig) -> String {
     let advice = if reason.contains("CaUsedAsEndEntity") {
-        "the server's certificate says that it is an authority: make one with \
-         basicConstraints=CA:FALSE"
+        "the server's certificate is a CA certificate: issue one with basicConstraints=CA:FALSE"
     } else if reason.contains("UnknownIssuer") {
         "name the file of your certificate authority in SSL_CERT_FILE"
     } else if reason.contains("certificate") || config.jwks_url().is_none() {

@@ -50,7 +50,7 @@ pub(super) fn wrong_format(file: &[u8]) -> Option<&'static str> {
     } else if file[0] == SEQUENCE && str::from_utf8(file).is_err() {
         "the file is in DER; `openssl pkey -pubin -inform DER -in FILE` prints it in PEM"
     } else if text.starts_with(b"ssh-") || text.starts_with(b"ecdsa-sha2-") {
-        "the file has a key of OpenSSH; `ssh-keygen -e -m PKCS8 -f FILE` prints it in PEM"
+        "the file has an OpenSSH key; `ssh-keygen -e -m PKCS8 -f FILE` prints it in PEM"
     } else if is_public_key(file) {
         "the key is not in PEM; put it between the lines -----BEGIN PUBLIC KEY----- and \
          -----END PUBLIC KEY-----"

@@ -122,7 +122,7 @@ impl Key {
                 (DecodingKey::from_ed_der(&number(jwk, "x")?), Some(Algorithm::EdDSA))
             }
             (Some("EC" | "OKP"), _) => return Err("its crv is none of P-256, P-384 and Ed25519"),
-            (Some("oct"), _) => return Err("it is a secret, which belongs into auth.secrets"),
+            (Some("oct"), _) => return Err("it is a secret, which belongs in auth.secrets"),
             _ => return Err("its kty is none of RSA, EC and OKP"),
         };
         Ok(Self { id: id_of(jwk), key, algorithm })
@@ -185,7 +185,7 @@ impl KeySet {
         let Some(listed) = document["keys"].as_array() else {
             let url = document["jwks_uri"].as_str().map(|url| format!(", {url:?}"));
             return Err(format!(
-                "this is no JSON with a list `keys`; set the provider's jwks_uri{}",
+                "this is not JSON with a `keys` list; set the provider's jwks_uri{}",
                 url.unwrap_or_default()
             ));
         };

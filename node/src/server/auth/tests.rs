@@ -325,7 +325,7 @@ fn pattern_in_the_namespaces_is_refused() {
         AuthConfig { namespaces: vec!["/".into(), name.into()], ..config(json!({})) }.check()
     };
     for name in ["/team-*", "/*", r"/^\/team-\d+$/", "/team-.+", "/team/:id", "/{team}", "/a|/b"] {
-        assert!(check(name).unwrap_err().reason.starts_with("has a pattern"), "{name}");
+        assert!(check(name).unwrap_err().reason.starts_with("contains a pattern"), "{name}");
     }
     for name in ["*", "/c++", "/$system", "/team:7", "/v1.2/chat"] {
         assert!(check(name).is_ok(), "{name}");

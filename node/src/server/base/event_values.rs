@@ -117,7 +117,7 @@ fn describe_absent(name: &str) -> String {
                 (it, "store it with Socket::set_extension, also after a recovery")
             }
             Some(it @ "HttpExtension") => (it, "add the layer that inserts it after Node::layer"),
-            _ => return format!("{name} is not part of this occasion"),
+            _ => return format!("{name} is not available in this kind of handler"),
         };
     format!("{extractor}{parameters} is missing; {fix}")
 }

@@ -51,7 +51,7 @@ impl Rule {
                 let auth = auth.unwrap_or_default();
                 let allowed = AssertUnwindSafe(async { allows(name.to_owned(), auth).await });
                 allowed.catch_unwind().await.unwrap_or_else(|_panic| {
-                    error!(namespace = name, "a predicate of dynamic namespaces panicked");
+                    error!(namespace = name, "a dynamic namespace predicate panicked");
                     Err(Undecided::Panicked)
                 })
             }

@@ -23,7 +23,7 @@ use crate::state::{Rooms, SocketId};
 #[diagnostic::on_unimplemented(
     message = "`{Self}` does not name a room",
     label = "this is neither a room nor a list of rooms",
-    note = "a room has a string as its name: write `id.to_string()` or `format!(…)` for other values",
+    note = "a room name is a string: write `id.to_string()` or `format!(…)` for other values",
     note = "several rooms are an array, a slice or a `Vec` of strings"
 )]
 pub trait IntoRooms {

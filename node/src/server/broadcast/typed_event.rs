@@ -66,7 +66,7 @@ impl<P, A> fmt::Debug for TypedEvent<P, A> {
 /// its payload type, or a reference to it.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not an event that can carry `{Args}`",
-    label = "this event does not fit the arguments",
+    label = "this event does not match the arguments",
     note = "pass a string, or a `TypedEvent` together with its payload type"
 )]
 pub trait EventFor<Args> {

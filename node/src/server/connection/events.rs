@@ -40,7 +40,7 @@ impl ConnectionSockets {
         if let Some(id) = ack_id
             && !socket.recipient().admit_event(id)
         {
-            debug!(sid = %self.shared.handshake.sid, "event refused while draining");
+            debug!(sid = %self.shared.handshake.sid, "event rejected while draining");
             socket.report(Activity::EventDropped(payload, "the node is draining"));
             return dispatch::refuse_while_draining(socket, id);
         }

@@ -48,7 +48,7 @@ use crate::util::limits::{WarningLimit, shorten};
     message = "a handler has to be an `async` function with up to six arguments",
     label = "this cannot handle an event",
     note = "write `async` before a closure: `async |socket: Socket| …`",
-    note = "a handler runs many times: clone what it uses up, and keep what it changes in a `Mutex`",
+    note = "a handler runs many times: clone what it consumes, and keep what it changes in a `Mutex`",
     note = "instead of capturing a shared value, take it as `flotilla::extractors::State`"
 )]
 pub trait Handler<Args>: Send + Sync + 'static {

@@ -118,7 +118,7 @@ impl Io {
         if !self.is_starting() {
             error!(
                 namespace = name,
-                "a namespace keeps its delivery and recovery; call of_mode or of_recoverable at the start"
+                "a namespace keeps its delivery and recovery; call of_mode or of_recoverable at startup"
             );
             return NamespaceHandle(inner);
         }

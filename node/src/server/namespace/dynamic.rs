@@ -44,7 +44,7 @@ use crate::util::limits::WarningLimit;
 
 /// The pattern of [`Io::of_pattern`] is not a valid regular expression.
 #[derive(thiserror::Error)]
-#[error("invalid pattern of namespaces")]
+#[error("invalid namespace pattern")]
 pub struct InvalidPattern(#[from] regex::Error);
 
 impl fmt::Debug for InvalidPattern {

@@ -126,8 +126,9 @@ impl Io {
         if self.namespace(name).is_some_and(|it| it.parent().is_none()) && WARNINGS.admit(name) {
             warn!(
                 namespace = name,
-                "a declared namespace refuses a client that of_when does not accept; call public() \
-                 on the namespace to open it, or child() on its parent if the refusal is intended"
+                "a declared namespace rejects a client that of_when does not accept; call \
+                 public() on the namespace to open it, or child() on its parent if the rejection \
+                 is intended"
             );
         }
     }

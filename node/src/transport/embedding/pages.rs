@@ -64,8 +64,8 @@ const CLIENT_FILES: [&str; 8] = [
 const BUILT_IN: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/client_bundle.rs"));
 
 /// The body of the 404 response to a request for the client, if the node has no bundle.
-const NO_BUNDLE: &str = "// This node has no client bundle. Set socketio.client_dir to the folder `dist` of the npm \
-    package `socket.io-client`, or load the client from elsewhere.\n";
+const NO_BUNDLE: &str = "// This node has no client bundle. Set socketio.client_dir to the \
+    directory `dist` of the npm package `socket.io-client`, or load the client from elsewhere.\n";
 
 impl Pages {
     pub fn new() -> Self {

@@ -163,7 +163,7 @@ impl RefusedRequest {
     pub(crate) fn denial(&self) -> Option<&str> {
         match self.context.as_ref()? {
             ErrorContext::Forbidden { message } => Some(message.as_deref().unwrap_or("Forbidden")),
-            ErrorContext::MiddlewareFailure => Some("middleware of Engine.IO has failed"),
+            ErrorContext::MiddlewareFailure => Some("an Engine.IO middleware has failed"),
             _ => None,
         }
     }

@@ -123,7 +123,7 @@ impl Inquiry<'_> {
             Answer::Responded(answer) if answer.link == link && !is_outage(&answer.response) => {
                 Ok(!grants(answer.response.headers(), &random))
             }
-            _ => Err("the application has failed during the check of the origin"),
+            _ => Err("the application has failed during the origin check"),
         }
     }
 

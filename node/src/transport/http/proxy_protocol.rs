@@ -93,12 +93,12 @@ pub(super) async fn read_header(
             Parsed::Incomplete => continue,
             Parsed::Missing if MISSING.is_due() => warn!(
                 %proxy,
-                "connection without a PROXY protocol header refused; let the proxy send one \
+                "connection without a PROXY protocol header rejected; let the proxy send one \
                  (HAProxy: send-proxy-v2), or remove its address from listen.proxy_protocol"
             ),
             Parsed::Invalid if INVALID.is_due() => warn!(
                 %proxy,
-                "invalid PROXY protocol header refused; let the proxy send version 1 or 2 \
+                "invalid PROXY protocol header rejected; let the proxy send version 1 or 2 \
                  (HAProxy: send-proxy-v2)"
             ),
             Parsed::Missing | Parsed::Invalid => {}
@@ -130,8 +130,8 @@ pub(super) fn warn_of_unexpected_header(first_bytes: &[u8], address: IpAddr) {
     {
         warn!(
             %address,
-            "unexpected PROXY protocol header refused; if this address is your load balancer, add \
-             it to listen.proxy_protocol"
+            "unexpected PROXY protocol header rejected; if this address is your load balancer, \
+             add it to listen.proxy_protocol"
         );
     }
 }

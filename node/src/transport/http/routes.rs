@@ -163,7 +163,8 @@ impl Transport {
         if is_upgrade && request.version() == Version::HTTP_10 {
             static WARNING: Once = Once::new();
             let fix = "add `proxy_http_version 1.1;` to nginx";
-            WARNING.call_once(|| warn!(%address, fix, "refused a websocket upgrade by HTTP/1.0"));
+            WARNING
+                .call_once(|| warn!(%address, fix, "rejected a websocket upgrade over HTTP/1.0"));
             return (self.refuse(RequestError::BadRequest.into(), &info, hooks), HeaderMap::new());
         }
         let request = match self.relay(request, address).await {

@@ -79,7 +79,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 enum ExchangeError {
     #[error(transparent)]
     Tunnel(#[from] hyper::Error),
-    #[error("this node stops")]
+    #[error("this node is stopping")]
     Stopping,
 }
 

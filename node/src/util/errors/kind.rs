@@ -33,7 +33,7 @@ error_kinds! {
     /// This node is shutting down.
     Draining: "draining",
     /// This node has reached `raft.max_queued_changes` or `raft.max_queued_bytes`.
-    QueueFull: "too many changes wait on this node",
+    QueueFull: "too many changes are waiting on this node",
     /// The change alone exceeds 16 MiB or `raft.max_queued_bytes`, so a retry fails too.
     ChangeTooLarge: "the change is too large to replicate",
     /// The socket has disconnected.
@@ -65,15 +65,15 @@ error_kinds! {
     /// The session has changed since it was read for `Session::save`.
     SessionConflict: "the session has changed",
     /// `Session::update` gave up after 1,000 tries, because others wrote first each time.
-    SessionContended: "too many others write to the session",
+    SessionContended: "too many concurrent writes to the session",
     /// 200,000 writes to the session wait on this node, while it repeats refused ones.
-    TooManySessionWrites: "too many writes wait for the session",
+    TooManySessionWrites: "too many writes are waiting for the session",
     /// The session was destroyed, or has expired.
     SessionOver: "the session is over",
     /// The function of `Session::update` panicked when it ran again.
-    Panicked: "the change of the session panicked",
+    Panicked: "the session update function panicked",
     /// `members` got a room that `presence.rooms` lacks, no room, or more than rooms.
-    BadTarget: "members takes only rooms, and the setting presence.rooms must have them",
+    BadTarget: "members accepts only rooms, and they must match the setting presence.rooms",
     /// The call needs a higher feature level, which the cluster gets when all nodes are upgraded.
     Upgrading: "the call needs a newer version on all nodes",
     /// The settings or the arguments do not allow this token or revocation, or a token is not valid.

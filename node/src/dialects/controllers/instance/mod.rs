@@ -183,7 +183,7 @@ impl<C: Controller> Instance<C> {
     fn refuse(&self, ack: &SharedAck) {
         metrics::CONTROLLER_ERRORS.add(1);
         let (sid, socket) = (&self.socket.handshake().sid, self.socket.id());
-        debug!(%sid, %socket, controller = C::NAME, "event refused: connect queue is full");
+        debug!(%sid, %socket, controller = C::NAME, "event rejected: connect queue is full");
         let error = Error::new("too many events before the connect handlers were done");
         ack.answer(&error_answer(&error.with_code(Error::OVERLOADED)));
     }

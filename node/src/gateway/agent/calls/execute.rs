@@ -190,8 +190,8 @@ impl Execution<'_> {
                 return None;
             }
             Some(_) => {
-                let problem =
-                    "too many emits with an ack, joins or leaves wait for their socket to connect";
+                let problem = "too many emits with an ack, joins or leaves are waiting for their socket to \
+                     connect";
                 link.warn(Refused::Request(action.request()), code::TOO_MANY_REQUESTS, problem);
                 return self.skip(action.request(), false);
             }
@@ -276,7 +276,7 @@ impl Execution<'_> {
                 write_named_data(self.link, id, claim, text)
             }
             _ => {
-                let problem = "a repeated call must have a target, or [ns, id, claim] for a socket";
+                let problem = "a resent call must have a target, or [ns, id, claim] for a socket";
                 self.link.warn(Refused::Frame, code::INVALID_FRAME, problem);
             }
         }

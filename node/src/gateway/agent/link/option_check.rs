@@ -30,7 +30,7 @@ pub(crate) async fn check(
         return Ok(());
     }
     if let Err(error) = trial.request(&gateway.node.name, &options) {
-        warn!(%error, path = %trial.path.display(), "cannot save the options of the application");
+        warn!(%error, path = %trial.path.display(), "cannot save the application's options");
     }
     Err(StreamEnd::NewOptions)
 }

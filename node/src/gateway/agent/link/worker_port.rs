@@ -190,9 +190,9 @@ impl WorkerHandshake {
         let needs_key = !config.keys.is_empty() || relay_header(headers).is_some();
         if needs_key && !bearer(headers).is_some_and(|key| config.has_key(key)) {
             let reason = if config.keys.is_empty() {
-                "a request of a web page or through a proxy needs a key; set gateway.keys"
+                "a request from a browser or through a proxy needs a key; set gateway.keys"
             } else {
-                "the key is missing, or is none of gateway.keys"
+                "the key is missing, or is not in gateway.keys"
             };
             self.warn_of_refusal(reason);
             return Err((StatusCode::UNAUTHORIZED, reason));

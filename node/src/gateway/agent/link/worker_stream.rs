@@ -53,7 +53,7 @@ pub(crate) enum StreamEnd {
     TooLarge,
     #[error("the frame `settings` needs the reply [0, [\"options\", text]]")]
     NoOptions,
-    #[error("the nodes start again with the options of the application")]
+    #[error("the nodes are restarting with the application's options")]
     NewOptions,
     #[error("the name of an application, a program or a channel has at most 64 bytes")]
     LongApplication,
@@ -69,15 +69,15 @@ pub(crate) enum StreamEnd {
     StandingChanged,
     #[error("another worker has served since this process started, so its data may be old")]
     OldData,
-    #[error("the cluster has not taken the worker in time")]
+    #[error("the cluster did not register the worker in time")]
     Unlisted,
-    #[error("the node was declared dead, and other workers have got the clients")]
+    #[error("the node was declared dead, and other workers have taken over its clients")]
     NodeEnded,
     #[error("the node is out of service")]
     OutOfService,
-    #[error("the worker has given this link up for another one")]
+    #[error("the worker has replaced this link with another one")]
     Replaced,
-    #[error("the node's queue is full or closed, and cannot take a call that must not fail")]
+    #[error("the node's queue is full or closed, and cannot accept a call that must not fail")]
     CallRefused,
     #[error("the ticket is from this node, or for a worker that this node does not know")]
     UnknownTicket,

@@ -27,9 +27,9 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a new worker checks whether the workers that it has displaced are gone.
 const DISPLACEMENT_POLL: Duration = Duration::from_millis(50);
 
-const OLD_DATA: &str = "this standby takes over with the data that it loaded at its start. In \
+const OLD_DATA: &str = "this standby takes over with the data that it loaded at startup. In \
     production it would exit, and its supervisor would start it again. If the application loads \
-    nothing at its start, set FLOTILLA_TAKEOVER=immediate";
+    nothing at startup, set FLOTILLA_TAKEOVER=immediate";
 
 const SLOW_SHUTDOWN: &str = "this worker has not exited within gateway.save_timeout after its \
     handover. Another worker takes over now, and will not see what this one still saves. Exit \

@@ -42,7 +42,10 @@ impl Requests {
         ACKS_GIVEN_UP_WORKER.add(chosen.len() as u64);
         if WARNINGS.admit(&link.id.to_string()) {
             let worker = shorten(&link.hello.name);
-            warn!(worker, socket, "giving up the oldest acks that clients of a worker ignore");
+            warn!(
+                worker,
+                socket, "giving up the oldest acks that a worker's clients have not sent"
+            );
             let problem = format!(
                 "{MAX_AWAITED_ACKS} emits wait for acks of clients, so the node gives up the oldest \
                  ignored ones; emit with a timeout, or without a callback"

@@ -183,7 +183,7 @@ impl Requests {
             }
         });
         if !is_complete {
-            let problem = "a worker has missed a server-side event, because too much waits for it";
+            let problem = "a worker has missed a server-side event, because its queue is full";
             link.warn(Refused::Frame, code::WORKER_BUSY, problem);
         }
         if request == 0 {
@@ -218,8 +218,10 @@ impl Requests {
         // `work`.
         if self.responses.strong_count() > 2 * MAX_OPEN_REQUESTS {
             let (TaskRequest::Fetch(request) | TaskRequest::Other(request)) = task;
-            let problem =
-                format!("more than {MAX_OPEN_REQUESTS} questions of this worker wait for answers");
+            let problem = format!(
+                "more than {MAX_OPEN_REQUESTS} requests from this worker are waiting for \
+                     responses"
+            );
             link.warn(Refused::Request(request), code::TOO_MANY_REQUESTS, &problem);
             return link.outgoing.queue(None, failed);
         }

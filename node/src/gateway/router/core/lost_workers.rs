@@ -266,7 +266,7 @@ impl Router {
             return Vec::new();
         };
         if routed.progress.handle_worker_lost() {
-            warn!(socket = %routed.details().id, "client turned away: its workers were lost before their verdict");
+            warn!(socket = %routed.details().id, "client rejected: its workers were lost before they responded");
             self.actions.push(Action::Socket(socket, SocketStep::CancelAdmission));
         }
         routed.acks.count_loss(at, has_crashed);

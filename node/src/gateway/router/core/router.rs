@@ -102,7 +102,7 @@ impl Router {
         // One line for all sockets, because a stuck worker may have thousands.
         if let Some(first) = late.iter().find_map(|(_, socket)| self.table.socket(*socket)) {
             let socket = first.details().id;
-            warn!(%socket, sockets = late.len(), "no verdict of a worker in time; sending held events anyway");
+            warn!(%socket, sockets = late.len(), "a worker did not accept or reject the client in time; sending held events anyway");
         }
         late.into_iter().for_each(|(number, _)| self.forward(number));
     }

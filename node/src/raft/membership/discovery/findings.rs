@@ -112,15 +112,15 @@ impl Finding {
             format!("Stop {stopped}, move the contents of its data_dir away, and start it again");
         match self {
             Self::MixedSeeds(one, other) => format!(
-                "{me} joins no cluster, because {} and {} belong to two clusters. Keep only \
-                 nodes of one cluster in cluster.seeds",
+                "{me} does not join a cluster, because {} and {} belong to two clusters. Keep \
+                 only nodes of one cluster in cluster.seeds",
                 at(one),
                 at(other)
             ),
             Self::Expected => format!(
-                "{me} founds no cluster, because another one expects a member at its address. \
-                 Add a member of that cluster to cluster.seeds, and see that it has a quorum. If \
-                 that cluster is obsolete, stop its nodes"
+                "{me} does not form a cluster, because another one expects a member at its \
+                 address. Add a member of that cluster to cluster.seeds, and make sure that it \
+                 has a quorum. If that cluster is obsolete, stop its nodes"
             ),
             Self::AwaitsLostCluster => format!(
                 "{me} needs an operator: it has no data, and waits for a cluster that has no \
@@ -150,7 +150,8 @@ impl Finding {
                 at(other)
             ),
             Self::CopyOf { original, .. } => format!(
-                "the data_dir of {me} is a copy of that of {}, which runs. {start_empty}",
+                "the data_dir of {me} is a copy of the data_dir of {}, which is running. \
+                 {start_empty}",
                 at(original)
             ),
             Self::CopyOfMember { original, copy } => {
@@ -186,15 +187,17 @@ impl Finding {
                 "the disk of {me} is slow: each sync takes more than {} ms",
                 SLOW_SYNC.as_millis()
             ),
-            Self::HungDisk => format!("the disk of {me} hangs: a write or a sync does not end"),
+            Self::HungDisk => {
+                format!("the disk of {me} hangs: a write or a sync does not complete")
+            }
             Self::BrokenLink(peers) => format!(
-                "{me} has let its clients go, because its link with {} is broken. Check that these \
-                 nodes can connect to each other in both directions",
+                "{me} has disconnected its clients, because its link with {} is broken. Check \
+                 that these nodes can connect to each other in both directions",
                 peers.join(", ")
             ),
             Self::Isolated(timeout) => format!(
-                "{me} has let its clients go, because it has reached no majority of the voting \
-                 nodes for more than {} s",
+                "{me} has disconnected its clients, because it has not reached a majority of the \
+                 voting nodes for more than {} s",
                 timeout.as_secs()
             ),
             Self::Sick(sickness) => {
@@ -202,15 +205,15 @@ impl Finding {
                     Sickness::HungDisk => "its disk hangs. Repair the disk, or replace the node",
                     Sickness::SlowDisk => "its disk is too slow to keep up with the other nodes",
                     Sickness::Behind => {
-                        "it stays behind the other nodes. Check its CPU and its bandwidth"
+                        "it keeps lagging behind the other nodes. Check its CPU and its bandwidth"
                     }
                     Sickness::NoLease => {
                         "it gets no lease, although the cluster has a working leader. Check the \
                          link between this node and the leader"
                     }
-                    Sickness::Isolated => "it reaches no majority of the voting nodes",
+                    Sickness::Isolated => "it cannot reach a majority of the voting nodes",
                 };
-                format!("{me} has let its clients go, because {cause}")
+                format!("{me} has disconnected its clients, because {cause}")
             }
         }
     }

@@ -27,13 +27,13 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 const NO_RESPONSE: &str =
-    "no response. Check that the machine runs, and that no firewall blocks this port";
+    "no response. Check that the machine is running, and that no firewall blocks this port";
 
 const REFUSED: &str = "connection refused. Check that a node runs with this cluster.address, and \
     that no firewall rejects this port";
 
 const NO_NODE: &str = "the connection opens, but no node responds. Check that this is the \
-    cluster.address of a node, and that it encrypts like this one";
+    cluster.address of a node, and that it has the same encryption settings as this one";
 
 /// Calls `Meet` at every address that the seeds resolve to, and at every known member. Returns the
 /// answers, and whether all seeds and members have answered.

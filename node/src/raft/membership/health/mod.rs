@@ -152,14 +152,20 @@ impl HealthCheck<'_> {
         let answers: Vec<_> = answers.iter().filter(|it| voters.contains(&it.node)).collect();
         if let Some(successor) = self.better_leader(served, &voters, &answers) {
             let name = shared.name_of(successor);
-            info!(name, "this leader has broken links to several members, and hands over");
+            info!(
+                name,
+                "this leader has broken links to several members, and hands over leadership"
+            );
             self.hand_over(successor).await;
         }
         // A leader without a lease of its own grants none, so it must first stop leading.
         if sickness.is_some() && shared.leads_with_quorum() {
             sickness = None;
             if let Some(successor) = answers.iter().find(|it| self.diagnosis.keeps_up(it.health)) {
-                info!(name = shared.name_of(successor.node), "this leader is sick, and hands over");
+                info!(
+                    name = shared.name_of(successor.node),
+                    "this leader is unhealthy, and hands over leadership"
+                );
                 self.hand_over(successor.node).await;
             }
         }

@@ -71,7 +71,7 @@ impl OwnHealth {
     pub(super) fn set_sickness(&self, sickness: Option<Sickness>) {
         self.change(|causes| {
             if causes.sickness.is_some() && sickness.is_none() {
-                info!("this node no longer does worse than the others");
+                info!("this node is as healthy as the others again");
             }
             causes.sickness = sickness;
         });

@@ -140,7 +140,7 @@ async fn expire_leases(shared: &RaftShared) {
         for owner in expired_leases(shared, Instant::now()) {
             let Owner { node, incarnation } = owner;
             let name = shared.name_of(node);
-            warn!(node, name, incarnation, "declaring a node dead, because its lease has run out");
+            warn!(node, name, incarnation, "declaring a node dead, because its lease has expired");
             if shared
                 .proposals
                 .enqueue_without_receipt(Change::NodeDown { node, incarnation })

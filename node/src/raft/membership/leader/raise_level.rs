@@ -67,7 +67,7 @@ pub(in crate::raft::membership) async fn raise_feature_level(shared: &RaftShared
                 let view = shared.view.load();
                 let nodes = lagging.iter().map(|node| describe(shared, &view, *node));
                 let nodes = nodes.collect::<Vec<_>>().join(", ");
-                info!(%agreed, nodes, "the feature level waits for members that agree to no higher one");
+                info!(%agreed, nodes, "the feature level waits for members that do not accept a higher one");
                 logged = lagging;
             }
             Err(_) => {}

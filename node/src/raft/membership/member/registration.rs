@@ -218,7 +218,7 @@ async fn keep_lease(shared: &RaftShared, incarnation: Incarnation, has_been_read
             RenewalStep::Fence(cause) => {
                 let is_new = shared.member_state.fence(Status::Fenced);
                 if is_new {
-                    warn!(%cause, "this node has lost its lease, and refuses changes");
+                    warn!(%cause, "this node has lost its lease, and rejects changes");
                 }
             }
         }

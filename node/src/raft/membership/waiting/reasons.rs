@@ -23,10 +23,10 @@ pub(super) fn awaited(
             "a cluster at its seeds. To form a new one, set cluster.bootstrap_expect".to_owned()
         }
         FormingStep::Form(members) if members.len() == 1 => {
-            "a sign of other nodes, before it founds a cluster alone".to_owned()
+            "other nodes to appear, before it forms a cluster alone".to_owned()
         }
         FormingStep::Form(_) | FormingStep::Resume => {
-            "the other nodes to agree to the cluster that it founds".to_owned()
+            "the other nodes to agree to the cluster that it is forming".to_owned()
         }
         FormingStep::Wait | FormingStep::ReleasePledge if local.cluster != 0 => {
             match reports.iter().find(|report| report.node == local.founder) {
@@ -70,13 +70,13 @@ fn awaited_without_pledge(local: &OwnReport, reports: &[PeerReport], all_answere
         }
         if report.seen.len() > nodes.len() {
             return format!(
-                "a further node that {name} sees, beside {names}. Give all nodes the same \
+                "another node that {name} sees, besides {names}. Give all nodes the same \
                  cluster.seeds"
             );
         }
     }
     let founder = nodes.iter().min().map_or("", |(_, name)| name);
-    format!("{founder} to found the cluster. See the status of {founder}")
+    format!("{founder} to form the cluster. See the status of {founder}")
 }
 
 pub(super) fn is_loopback(address: &str) -> bool {
@@ -124,8 +124,8 @@ mod tests {
         let cases = [
             (&empty, vec![report(1, &[1, 2])], "3 nodes to form a cluster, and sees only n1, n2"),
             (&empty, vec![report(1, &all), report(3, &[2, 3])], "n3, which does not see n1"),
-            (&empty, vec![report(1, &[1, 2, 3, 4]), report(3, &all)], "a further node that n1"),
-            (&empty, vec![report(1, &all), report(3, &all)], "n1 to found the cluster"),
+            (&empty, vec![report(1, &[1, 2, 3, 4]), report(3, &all)], "another node that n1"),
+            (&empty, vec![report(1, &all), report(3, &all)], "n1 to form the cluster"),
             (&empty, vec![founder.clone()], "the cluster that n1 has agreed to join"),
             (&empty, vec![formed], "the cluster of the node at host:1 to get a quorum"),
             (&joining, vec![], "a cluster at its seeds. To form a new one, set cluster.bootstrap_"),

@@ -129,7 +129,7 @@ impl DiskLog {
                 tokio::time::timeout(MARK_WAIT, mark.write(vote.leader_id.term)).await
         {
             // A disk that fails ends consensus at the next write of the log.
-            debug!(%error, "could not note the term of the vote");
+            debug!(%error, "could not record the term of the vote");
         }
         Ok(())
     }

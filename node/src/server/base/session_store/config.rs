@@ -155,13 +155,13 @@ impl SessionConfig {
         let can_verify = !self.is_on() || !self.require_signed || !self.secrets.is_empty();
         require(can_verify, "secrets", "must have a key; or set session.require_signed = false")?;
         let is_age = (Duration::from_secs(1)..=LONGEST_MAX_AGE).contains(&self.max_age);
-        require(is_age, "max_age", "must be from a second to a year")?;
+        require(is_age, "max_age", "must be from one second to one year")?;
         let is_size = (64..=LARGEST_MAX_BYTES).contains(&self.max_bytes);
         require(is_size, "max_bytes", "must be from 64 bytes to 8 MiB")?;
         require(!self.auth_field.is_empty(), "auth_field", "must not be empty")?;
         require(!self.query_parameter.is_empty(), "query_parameter", "must not be empty")?;
         let is_own = !ENGINE_PARAMETERS.contains(&self.query_parameter.as_str());
-        require(is_own, "query_parameter", "is a parameter of Engine.IO")?;
+        require(is_own, "query_parameter", "is an Engine.IO parameter")?;
         let is_key = |key: &String| !key.is_empty();
         require(self.index.iter().all(is_key), "index", "must be names of keys")?;
         require(self.index.len() <= 64, "index", "must be 64 keys at most")

@@ -184,7 +184,7 @@ impl PendingWrites {
             let apply = || write.apply(&object, revision, self.max_bytes);
             let value = catch_unwind(AssertUnwindSafe(apply)).unwrap_or_else(|_panic| {
                 // The line does not name the session, because its id can be a token.
-                error!("the change of a session panicked");
+                error!("a session update function panicked");
                 Err(ErrorKind::Panicked.into())
             });
             match value {

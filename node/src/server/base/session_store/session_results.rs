@@ -26,7 +26,7 @@ pub enum SessionError {
     Propose(#[from] ProposeError),
     /// `Session::update` gave up after 1,000 tries, because others wrote to the session first
     /// each time.
-    #[error("too many others write to the session")]
+    #[error("too many concurrent writes to the session")]
     Contended,
     /// The object is nested too deeply.
     #[error("the session is nested too deep")]

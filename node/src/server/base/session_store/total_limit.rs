@@ -63,7 +63,7 @@ impl TotalLimit {
             warn!(
                 bytes,
                 max_bytes,
-                "session refused, because all sessions have reached session.max_total_bytes"
+                "session rejected, because all sessions have reached session.max_total_bytes"
             );
         }
         Err(ErrorKind::SessionsFull)
