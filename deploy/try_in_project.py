@@ -33,8 +33,8 @@ exec -a "$0" "$(dirname "$0")/{REAL_PROGRAM}" "$@"
 """
 NEEDS_PYTHON = "import sys; sys.version_info < (3, 11) and sys.exit('workers need Python 3.11, not ' + sys.version)"
 IGNORED_PACKAGES = """
-package.json names files that Git ignores, without which Yarn cannot install.
-Before you commit, install those of make dist.
+package.json now refers to package files that Git ignores, so Yarn cannot install in a fresh checkout.
+Before you commit, replace them with the packages from make dist.
 """
 # These belong to the application. An installation must not raise their versions.
 LIBRARIES = ("python-socketio", "python-engineio", "websockets", "h11")

@@ -294,7 +294,7 @@ test("--nodes names a wrong count, a port in use, and a node that cannot start",
   for (const [flags, expected, cause] of [
     [["10.0.0.1,10.0.0.2"], 2, /must be a number from 1 to 9/],
     [["3", "--listen", `127.0.0.1:${server.address().port}`], 1, /cannot listen on .*listen.address/],
-    [["3", "--set", "socketio.client_dir=."], 1, /n\d \| .*client bundle[^]*n\d has ended .* before it was ready/],
+    [["3", "--set", "socketio.client_dir=."], 1, /n\d \| .*client bundle[^]*n\d has exited .* before it was ready/],
   ]) {
     const { code, output } = await run(cwd, ["dev", "--nodes", ...flags]);
     assert.ok(code === expected && cause.test(output), output);
