@@ -80,7 +80,7 @@ For $system on $machine${glibc:+, with glibc $glibc or newer}${variant:+, with a
 
     $start --config deploy/single.toml
 
-[docs/getting-started/installation.md](docs/getting-started/installation.md#install) says how to install these files, and [docs/operations/deploying-with-systemd.md](docs/operations/deploying-with-systemd.md) how to set up a cluster.
+[docs/getting-started/installation.md](docs/getting-started/installation.md#install-on-a-linux-server) says how to install these files, and [docs/operations/deploying-with-systemd.md](docs/operations/deploying-with-systemd.md) how to set up a cluster.
 
 Flotilla is under the [Apache License 2.0](LICENSE). The program contains [works of others](THIRD-PARTY-NOTICES).
 END

@@ -31,7 +31,7 @@ POINTERS = {
         "The [reference of the HTTP API](../http-api.md) has each field with its bounds.",
     ),
     DOCS / "getting-started/rust.md": (
-        "## All calls",
+        "## API reference",
         "**[Open rustdoc on this site](../../rustdoc/flotilla/index.html)**",
     ),
 }

@@ -100,7 +100,7 @@ export const ALLOWED = {
   },
   /** Official servers send all of these emits. `withoutDropped` in compare.mjs lets ours omit some, but not move them. */
   volatileEmits: {
-    link: "concepts/delivery-guarantees.md#volatile-emits-of-workers",
+    link: "concepts/delivery-guarantees.md#volatile-emits-from-workers",
     quote: "The node drops the packet instead",
     officially: (call) =>
       isDroppable(call.args?.[0]) ? { ...call, chain: call.chain.filter(([name]) => name !== "volatile") } : call,
