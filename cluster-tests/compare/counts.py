@@ -95,16 +95,20 @@ def close(clients: list[Client], worker: RawWorker | None = None) -> None:
         worker.serve("closed", CLIENTS)
 
 
-def join(clients: list[Client], wave: int) -> None:
+def join(clients: list[Client], wave: int, worker: RawWorker | None = None) -> None:
     for client in clients:
         client.send("421" + json.dumps(["leave" if wave % 2 else "join", "lobby"]))
+    if worker:
+        worker.serve("event", CLIENTS)
     for client in clients:
         client.expect("431")
 
 
-def emit(clients: list[Client]) -> None:
+def emit(clients: list[Client], worker: RawWorker | None = None) -> None:
     for number, client in enumerate(clients):
         client.send("42" + json.dumps(["dm", clients[number - 1].id, "hello"]))
+    if worker:
+        worker.serve("event", CLIENTS)
     for client in clients:
         client.expect("42")
 
@@ -133,6 +137,8 @@ def worker_rows(nodes: list[Node], each: Meter) -> dict[str, float]:
     def through(kind: str, node: Node) -> dict[str, float]:
         rows = {f"connect, {kind} worker": each(lambda _: close(connect([node], worker), worker))}
         clients = connect([node], worker)
+        rows[f"join, {kind} worker"] = each(lambda wave: join(clients, wave, worker))
+        rows[f"emit, {kind} worker"] = each(lambda _: emit(clients, worker))
         rows[f"event with an ack, {kind} worker"] = each(lambda _: echo(clients, worker))
         close(clients, worker)
         return rows

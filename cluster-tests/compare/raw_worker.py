@@ -25,6 +25,7 @@ class RawWorker:
         self.stream.sendall(HANDSHAKE)
         while self.reader.readline().strip():
             pass
+        self.calls = 0
         calls = {"process": str(uuid.uuid4()), "link": 1, "sent": 0}
         # Only a baseline of 0.2.0 reads `admits`.
         self.send(json.dumps({"version": 1, "calls": calls, "admits": True, "namespaces": ["/"]}).encode())
@@ -47,11 +48,27 @@ class RawWorker:
             self.send(payload, PONG)
         return json.loads(payload)[1:] if kind == TEXT else []
 
+    def number(self, call: list[Any]) -> list[Any]:
+        self.calls += 1
+        return [self.calls, call]
+
+    def reply(self, frame: list[Any]) -> list[Any]:
+        """Accepts a client, or handles an event as the relay does."""
+        match frame:
+            case ["connect", number, *_]:
+                return [["accept", number]]
+            case ["event", _, ["dm", receiver, text], *_]:
+                return self.number(["emit", "/", [receiver], [], ["dm", text], 0, 0, 0, 0])
+            case ["event", number, ["join" | "leave" as change, room], _, ack, *_]:
+                return [*self.number([change, number, [room]]), ["ack", number, [], 0, ack]]
+            case ["event", number, [_, *arguments], _, ack, *_]:
+                return [["ack", number, arguments, 0, ack]]
+        return []
+
     def serve(self, kind: str, count: int) -> None:
-        """Waits for so many frames of this kind. Then accepts each client, and acknowledges each event."""
+        """Waits for so many frames of this kind, and then replies to all frames."""
         frames: list[Any] = []
         while sum(frame[0] == kind for frame in frames) < count:
             frames += self.receive()
-        accepts = [["accept", frame[1]] for frame in frames if frame[0] == "connect"]
-        acks = [["ack", frame[1], frame[2][1:], 0, frame[4]] for frame in frames if frame[0] == "event"]
-        self.send(json.dumps([0, *accepts, *acks, ["done", len(frames)]], separators=(",", ":")).encode())
+        replies = [reply for frame in frames for reply in self.reply(frame)]
+        self.send(json.dumps([0, *replies, ["done", len(frames)]], separators=(",", ":")).encode())
