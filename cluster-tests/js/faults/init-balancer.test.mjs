@@ -142,7 +142,7 @@ test("HAProxy closes the clients of a silent node, and of no other", async (t) =
     const client = await open();
     await until("the upgrade", () => client.io.engine.transport.name === "websocket");
     haproxy.child.kill("SIGSTOP");
-    new Function("socket", codeBlocks("The load balancer of `flotilla init`")[0])(client);
+    new Function("socket", codeBlocks("The generated HAProxy configuration")[0])(client);
     await until("the close", () => !client.connected);
   });
 });

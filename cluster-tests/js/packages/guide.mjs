@@ -10,13 +10,14 @@ export const page = (name) => readFileSync(path(`../../../docs/${name}.md`), "ut
 const blocksIn = (text, language) =>
   [...text.matchAll(RegExp(`^\`\`\`${language}\n(.*?)^\`\`\``, "gms"))].map(([, code]) => code);
 export const blocks = (name, language) => blocksIn(page(name), language);
+const shellBlocksAfter = (heading) =>
+  blocksIn(page("operations/deploying-with-systemd").split(`\n## ${heading}\n`)[1], "sh");
+/** The guide's shell blocks, starting with the first step of the setup with the `deploy` script. */
+export const SETUP_STEPS = shellBlocksAfter("Setup with the `deploy` script");
 /** The shell blocks of the guide's section on routine tasks. */
-export const ROUTINE_TASKS = blocksIn(page("operations/deploying-with-systemd").split("\n## Routine tasks\n")[1], "sh");
-/** The first step of the guide, for an application that runs on each machine. */
-export const INIT_ON_ALL = blocks("operations/deploying-with-systemd", "sh")[0].replace(
-  "--app-on 10.0.0.1",
-  "--app-on all",
-);
+export const ROUTINE_TASKS = shellBlocksAfter("Routine tasks");
+/** The first step of the guide, which runs the application on each machine. */
+export const [INIT_ON_ALL] = SETUP_STEPS;
 // With the default timeouts, six nodes on a busy machine can fail to keep a leader.
 export const CALM = `FLOTILLA_RAFT__HEARTBEAT_INTERVAL=200ms
 FLOTILLA_RAFT__ELECTION_TIMEOUT_MIN=1500ms

@@ -4,12 +4,10 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { obstacle, openShell, path } from "./computer.mjs";
-import { CALM, blocks, npmInstall, onAll, page, pipDownload, runFailing, runLoop, status } from "./guide.mjs";
+import { CALM, SETUP_STEPS, npmInstall, onAll, page, pipDownload, runFailing, runLoop, status } from "./guide.mjs";
 
-const [INIT, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, , DEPLOY] = blocks(
-  "operations/deploying-with-systemd",
-  "sh",
-);
+const [INIT_ON_ALL, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, , DEPLOY] = SETUP_STEPS;
+const INIT = INIT_ON_ALL.replace("--app-on all", "--app-on 10.0.0.1");
 const NAME_FOLDERS = /(?<=`)flotilla init --data db,.* --scratch logs(?=`)/.exec(
   page("operations/deploying-with-systemd"),
 )[0];

@@ -6,6 +6,7 @@ import { obstacle, openShell, path } from "./computer.mjs";
 import {
   CALM,
   INIT_ON_ALL,
+  SETUP_STEPS,
   assertRefused,
   blocks,
   npmInstall,
@@ -20,10 +21,7 @@ import {
 
 /** A standby takes over by a restart. */
 const SUPERVISE = onAll("ssh root@$N touch /run/flotilla-app.supervised");
-const [, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, PUSH, DEPLOY, ADD_RUST] = blocks(
-  "operations/deploying-with-systemd",
-  "sh",
-);
+const [, ADD_NODE_APP, ADD_PYTHON_APP, INSTALL, STATUS, PUSH, DEPLOY, ADD_RUST] = SETUP_STEPS;
 const THREE_ALIVE = /(^10\.0\.0\.\d +(leader|voter) +alive .*\n){3}/m;
 const CLIENT = `require('${path("../node_modules/socket.io-client")}')`;
 /** The code in the text of a page that begins with `start`. */

@@ -8,6 +8,7 @@ import { obstacle, openShell } from "./computer.mjs";
 import {
   INIT_ON_ALL,
   ROUTINE_TASKS,
+  SETUP_STEPS,
   blocks,
   npmInstall,
   onAll,
@@ -18,7 +19,7 @@ import {
   watchClients,
 } from "./guide.mjs";
 
-const [, ADD_APP] = blocks("operations/deploying-with-systemd", "sh");
+const [, ADD_APP] = SETUP_STEPS;
 const [CI, ROLL_BACK, ROOT_KEY, RENEW, REPLACE, ROTATE, UPGRADE, DOWNGRADE, FINISH_UPGRADE, REMOVE] = ROUTINE_TASKS;
 const SCP_LOOP = onAll("scp -r flotilla root@$N: && ssh root@$N flotilla/install || break");
 

@@ -8,6 +8,7 @@ import { obstacle, openShell, path } from "./computer.mjs";
 import {
   INIT_ON_ALL,
   ROUTINE_TASKS,
+  SETUP_STEPS,
   blocks,
   npmInstall,
   onAll,
@@ -17,7 +18,7 @@ import {
   watchClients,
 } from "./guide.mjs";
 
-const [, ADD_APP, , INSTALL, , , DEPLOY_APP] = blocks("operations/deploying-with-systemd", "sh");
+const [, ADD_APP, , INSTALL, , , DEPLOY_APP] = SETUP_STEPS;
 const [UPGRADE, DOWNGRADE, FINISH_UPGRADE] = ROUTINE_TASKS.slice(6);
 /** `init` writes a `.new` file only beside an edited one. */
 const EDIT = "sed -i 's/timeout server 90s/timeout server 120s/' flotilla/haproxy.cfg";
