@@ -73,7 +73,7 @@ export const ALLOWED = {
   /** A server event reaches the processes that have the dynamic namespace. A new worker may not have it. */
   namespacesAfterHandover: {
     link: "guides/zero-downtime-deploys.md#choose-a-handover",
-    quote: "the old process takes its memory with it",
+    quote: "everything in the old worker's memory is lost",
     avoids: (call, { plan, namespace }) => isServerEvent(call) && namespace === "dynamic" && plan.hasHandedOver,
   },
   /** The worker that answers this question creates the namespace, even if another worker gets the client. */
@@ -96,7 +96,7 @@ export const ALLOWED = {
   /** The interpreter repeats only its joins and leaves when its handlers run again after a handover. */
   secondRun: {
     link: "guides/zero-downtime-deploys.md#seamless-in-nodejs",
-    quote: "Its joins, leaves and session writes for the socket are dropped",
+    quote: "joins, leaves and session writes for the socket are ignored",
   },
   /** Official servers send all of these emits. `withoutDropped` in compare.mjs lets ours omit some, but not move them. */
   volatileEmits: {
@@ -106,7 +106,7 @@ export const ALLOWED = {
       isDroppable(call.args?.[0]) ? { ...call, chain: call.chain.filter(([name]) => name !== "volatile") } : call,
   },
   emitterToEmptyList: {
-    link: "guides/background-jobs.md#emit-from-another-process-in-nodejs",
+    link: "guides/background-jobs.md#emit-from-nodejs",
     quote: "`to([])` reaches nobody",
     officially(call, { plan }) {
       if (call.on !== "emitter" || plan.setup.system !== "moved" || !call.chain) return call;
@@ -140,7 +140,7 @@ export const ALLOWED = {
   },
   pythonDisconnectAfterHandover: {
     link: "guides/zero-downtime-deploys.md#calls-after-the-handover",
-    quote: "spare the sockets that were handed over. So does Python's `disconnect`",
+    quote: "Python's `disconnect` also skips those sockets",
     avoids: ({ method, args }, { plan, place, isStopping }) =>
       Boolean(isStopping) &&
       method === "disconnect" &&

@@ -14,7 +14,7 @@ import { serve } from "../lib/servers.mjs";
 const section = (page, heading) =>
   readFileSync(path(`../docs/guides/${page}.md`), "utf8").split(`\n## ${heading}\n`)[1];
 const PAGE =
-  section("connection-state-recovery", "Checklist") + section("migrating-from-redis", "With several workers");
+  section("connection-state-recovery", "Checklist") + section("migrating-from-redis", "Checklist for several workers");
 const DIFFS = [...PAGE.matchAll(/^```diff\n(.*?)^```/gms)].map(([, text]) => text);
 const RECOVERY = { "recovery.skip_middlewares": false };
 const AsyncFunction = (async () => {}).constructor;
