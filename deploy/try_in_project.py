@@ -60,7 +60,9 @@ def find_project() -> Path:
         sys.exit("name your project's directory: make try APP=../my-app")
     project = Path(name).expanduser().resolve()
     if not project.is_dir():
-        sys.exit(f"{project} is not a directory. Set APP to your project's directory, absolute or relative to {Path.cwd()}")
+        sys.exit(
+            f"{project} is not a directory. Set APP to your project's directory, absolute or relative to {Path.cwd()}"
+        )
     return project
 
 
@@ -99,7 +101,9 @@ def prepare_build(program: Path, work: Path, version_suffix: str) -> pack_node.B
     run("install", "-s", program, work / REAL_PROGRAM)
     (work / "flotilla").write_text(WRAPPER)
     shutil.copy(ROOT / "LICENSE", work)
-    (work / "THIRD-PARTY-NOTICES").write_text("Do not redistribute this package. The packages from make dist include the notices.\n")
+    (work / "THIRD-PARTY-NOTICES").write_text(
+        "Do not redistribute this package. The packages from make dist include the notices.\n"
+    )
     version = run(program, "--version").split()[-1] + version_suffix
     system = "macOS" if platform.system() == "Darwin" else "Linux"
     return pack_node.Build(work, version, platform.machine(), system=system, helper=REAL_PROGRAM, compression=1)

@@ -197,7 +197,10 @@ for (const [signal, reason] of [
     }
     const text = await explain(home);
     assert.match(text, /It missed the emits from .*Z until the user reconnected at \S+Z\./);
-    assert.match(text, /"lost" to \{"rooms":\["user:7"\]\} .* 2 times[^]*have restarted, the socket history goes back to \S+Z/);
+    assert.match(
+      text,
+      /"lost" to \{"rooms":\["user:7"\]\} .* 2 times[^]*have restarted, the socket history goes back to \S+Z/,
+    );
     assert.doesNotMatch(text, /private/);
   });
 }
