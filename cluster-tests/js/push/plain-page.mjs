@@ -5,7 +5,7 @@ import { path } from "../../../workers/test/lib/cluster.mjs";
 import { open } from "./push.mjs";
 
 const manual = (name) => readFileSync(path(`../docs/${name}.md`), "utf8");
-const [, SECTION] = manual("guides/client-libraries").split("\n## Pages without the client package\n");
+const [, SECTION] = manual("guides/client-libraries").split("\n## Using only the official JavaScript client\n");
 const SAMPLES = [...SECTION.matchAll(/^```js\n(.*?)^```/gms)].map(([, code]) => code);
 const option = (name) => Number(new RegExp(`\`${name}: (\\d+)\``).exec(manual("guides/webhooks"))[1]);
 
