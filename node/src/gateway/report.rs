@@ -98,20 +98,21 @@ impl GatewayReport {
         let summary = match (count, &lost[..]) {
             (0, _) if survivors >= REPEATED_LOSSES => {
                 return Some(format!(
-                    "workers have lost their link and reconnected {survivors} times in {minutes} \
-                     minutes; the nodes log the reason with \"worker is lost\""
+                    "workers have lost their connection and reconnected {survivors} times in \
+                     {minutes} minutes; the nodes log the reason with \"worker is lost\""
                 ));
             }
             (0, _) => return None,
             (1, [(age, name, _)]) => {
-                format!("the worker {name:?} crashed or lost its link {}", time_ago(*age))
+                format!("the worker {name:?} crashed or lost its connection {}", time_ago(*age))
             }
-            (1, _) => "a worker has crashed or lost its link".to_owned(),
+            (1, _) => "a worker has crashed or lost its connection".to_owned(),
             _ => {
                 let latest = lost.iter().take(MAX_NAMED_LOSSES);
                 let latest = latest.map(|(age, name, _)| format!(", {name:?} {}", time_ago(*age)));
                 format!(
-                    "workers have crashed or lost their link {count} times in {minutes} minutes{}",
+                    "workers have crashed or lost their connection {count} times in {minutes} \
+                     minutes{}",
                     latest.collect::<String>().replacen(", ", ": ", 1)
                 )
             }
@@ -312,11 +313,11 @@ mod tests {
         assert_eq!(warning(&[node(0, &[])]), None);
         assert_eq!(
             warning(&[node(0, &[]), node(1, &[(7, "a")])]).unwrap(),
-            r#"the worker "a" crashed or lost its link 7 s ago"#
+            r#"the worker "a" crashed or lost its connection 7 s ago"#
         );
         assert_eq!(
             warning(&[node(1, &[(200, "a")]), node(1, &[(7, "b")]), node(2, &[])]).unwrap(),
-            r#"workers have crashed or lost their link 4 times in 10 minutes: "b" 7 s ago, "a" 3 minutes ago"#
+            r#"workers have crashed or lost their connection 4 times in 10 minutes: "b" 7 s ago, "a" 3 minutes ago"#
         );
     }
 
@@ -336,7 +337,9 @@ mod tests {
             GatewayReport::loss_warning(&nodes, str::to_owned).unwrap_or_default()
         };
         assert_eq!(warning(1, vec![1]), "");
-        assert!(warning(3, vec![1, 2, 3]).contains("lost their link and reconnected 3 times"));
+        assert!(
+            warning(3, vec![1, 2, 3]).contains("lost their connection and reconnected 3 times")
+        );
         let crash = warning(2, vec![1]);
         assert!(crash.starts_with("the worker \"w2\" crashed"), "{crash}");
         assert!(crash.contains("the event save kept crashing workers"), "{crash}");
