@@ -162,7 +162,7 @@ describe("the page for clients that do not connect", () => {
   test("has the answers of a node that takes no client", async (t) => {
     const cases = [
       ["lacks polling", { ...SETTINGS, "engine.transports": "websocket" }],
-      ["A rule refuses", { ...SETTINGS, "limits.address_rate": 1 }],
+      ["was rejected by", { ...SETTINGS, "limits.address_rate": 1 }],
       ["limits.connection_rate", { ...SETTINGS, "limits.connection_rate": 1 }],
       ["Start your application", { "gateway.no_worker_timeout": "100ms" }],
     ];
@@ -214,11 +214,11 @@ describe("the page for clients that do not connect", () => {
       assert.equal(client.active, false, advice);
     };
     const token = await tokenFor(node, { sub: "7" });
-    await stops("is a namespace", open(t, `${node.url}/chat`, { token }));
+    await stops("as a namespace", open(t, `${node.url}/chat`, { token }));
     await stops("Pass `auth", open(t, node.url, {}, { query: { token }, extraHeaders: { authorization: `Bearer ${token}` } }));
     await stops("some other string", open(t, node.url, { token: JSON.stringify({ token }) }));
     await stops("not in `auth.secrets`", open(t, node.url, { token: await sign({ aud: "shop" }, "another-secret-0123456789abcdefg") }));
-    await stops("name the claim", open(t, node.url, { token: await sign({ aud: "bank" }) }));
+    await stops("names the claim", open(t, node.url, { token: await sign({ aud: "bank" }) }));
     await stops("a function that gets", open(t, node.url, { token: await sign({ aud: "shop", exp: 1 }) }));
 
     const first = open(t, node.url, { token });
@@ -241,7 +241,7 @@ describe("the page for clients that do not connect", () => {
     await loops(open(t, node.url, auth, { parser: msgpack }), node, "different parsers");
     await loops(open(t, node.url, { token: await sign({ nbf: Math.floor(Date.now() / 1000) + 280 }) }), node, "`nbf`");
     const large = open(t, node.url, auth).on("connect", () => large.emit("note", "x".repeat(1_100_000)));
-    await loops(large, node, "too large an event");
+    await loops(large, node, "an oversized event");
 
     const provider = await serve(t, (_request, response) => response.writeHead(500).end());
     const [keyless] = await start(t, 1, { ...LOG, "auth.jwks": provider, "auth.issuer": "provider", "auth.audience": "shop" });
