@@ -125,7 +125,7 @@ export function createConnection(
       if (!isOpen && !ended.signal.aborted) {
         isOpen = true;
         if (globalThis.location || urls[0]![0] !== "/") start();
-        else fail(new ClientError("BadAddress", "the address needs a host"));
+        else fail(new ClientError("BadAddress", "the server's URL has no host"));
       }
       return connection;
     },

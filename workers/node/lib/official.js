@@ -6,7 +6,7 @@ const { warn } = require("./warnings");
 
 const FIX = "Run: npm install socket.io@4.8";
 const ALIAS =
-  "An alias leads socket.io to @flotilla/socket.io, which needs the real socket.io. " +
+  "An alias resolves socket.io to @flotilla/socket.io, which needs the real socket.io. " +
   'Remove the alias, and import "@flotilla/socket.io" in your own code';
 
 /** The private names that this package calls or replaces. Those of methods end with parentheses. */

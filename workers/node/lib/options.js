@@ -112,7 +112,7 @@ function readOptions(options) {
   const [misspelt] = Object.keys(unknown);
   if (misspelt) {
     throw new Error(
-      `flotilla.${misspelt} is no option. Use url, key, application, clientUrl, workerUrl, localPaths, name, tls, handover or drainTimeout`,
+      `flotilla.${misspelt} is not an option. Use url, key, application, clientUrl, workerUrl, localPaths, name, tls, handover or drainTimeout`,
     );
   }
   if (!/^[ -~]*$/.test(key.trim())) throw new Error(`The key must be printable ASCII. ${KEY_FIX}`);

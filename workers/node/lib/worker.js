@@ -42,12 +42,11 @@ const OWN_CLUSTER =
   "Two different servers would get each other's clients and emits. " +
   "Give this one a cluster of its own, or start it without FLOTILLA_URL. If it only emits, set FLOTILLA_ROLE=job. " +
   "If it has no handlers and replaces the other server, set FLOTILLA_ROLE=worker";
-const PROGRAM_FIX = `${OWN_CLUSTER}. Only if it is the same server with another entry file, set FLOTILLA_PROGRAM to the name that the other workers have`;
-const APPLICATION_FIX = `${OWN_CLUSTER}. Only if it is the same server under another name, set FLOTILLA_APPLICATION (or the option flotilla.application) to the name that the other workers have`;
-const CHANNEL_FIX = `${OWN_CLUSTER}. Only if it is the same server with another Redis key, set FLOTILLA_PROGRAM`;
+const PROGRAM_FIX = `${OWN_CLUSTER}. If it is really the same server with a different entry file, set FLOTILLA_PROGRAM to the name that the other workers have`;
+const APPLICATION_FIX = `${OWN_CLUSTER}. If it is really the same server under a different name, set FLOTILLA_APPLICATION (or the option flotilla.application) to the name that the other workers have`;
+const CHANNEL_FIX = `${OWN_CLUSTER}. If it is really the same server with a different Redis key, set FLOTILLA_PROGRAM`;
 const ONLY_EMITS =
-  "this server has no handlers and the cluster serves another program, so it gets no clients. Its emits reach that " +
-  "program's clients. If it replaces that program, stop the other workers and start it with FLOTILLA_ROLE=worker";
+  "this server has no handlers and the cluster serves another application, so it gets no clients. Its emits reach that application's clients. If it replaces that application, stop the other workers and start it with FLOTILLA_ROLE=worker";
 /** How often a worker dials while `flotilla try` restarts its nodes. */
 const RESTART_REDIAL_MS = 200;
 /** How often a worker checks whether the startup hooks of its application have finished. */
@@ -56,8 +55,8 @@ const READY_CHECK_MS = 20;
 const ADAPTER_WAIT_MS = 10_000;
 const NO_ADAPTER =
   "FLOTILLA_ADAPTER is keep, but the application has set no adapter, so its clients would miss the packets of old servers. " +
-  "Call io.adapter() before the server listens, or remove the variable";
-const UNSENT = "This process exits before its last emits have left. Let it end without process.exit()";
+  "Call io.adapter() before the server listens, or unset FLOTILLA_ADAPTER";
+const UNSENT = "This process exits before its last emits have been sent. Let it exit without process.exit()";
 
 /**
  * @param {URL} url
@@ -74,7 +73,7 @@ function misconfiguration({ host }, { status = 0, reason }, { application, progr
     return `The node at ${host} refused the program "${program}": ${reason}. ${CHANNEL_FIX} to "${program ?? ""}"`;
   if (status === OTHER_APPLICATION)
     return `The node at ${host} refused the application "${application}": ${reason}. ${APPLICATION_FIX}`;
-  if ([200, 400, 404].includes(status)) return `${host} takes no workers (${reason}). ${URL_FIX}`;
+  if ([200, 400, 404].includes(status)) return `${host} does not accept workers (${reason}). ${URL_FIX}`;
   return undefined;
 }
 
@@ -251,7 +250,7 @@ class Worker {
 
   /** Call it for a call that has no link, after `stop`. */
   warnOfLostCall() {
-    let reason = "its link has ended. Use @flotilla/socket.io/emitter, which needs none";
+    let reason = "its connection to the node has closed. Use @flotilla/socket.io/emitter, which uses the HTTP API";
     if (!this.isExiting) reason = "its server was closed. Close the server after the last call";
     else if (this.dispatcher?.placement)
       reason = "with placement, its memory may be stale. Use @flotilla/socket.io/emitter for calls that must arrive";

@@ -75,7 +75,7 @@ def install() -> None:
     if settings.has_cluster():
         if any(_is_plain_server(kind) for kind in set(map(type, gc.get_objects()))):
             settings.log.warning(
-                "install() comes too late for a Socket.IO server that exists already, so that server takes no clients "
+                "install() was called after a Socket.IO server was created, so that server takes no clients "
                 "of the cluster. Put `%s` before the command that starts the application",
                 COMMAND,
             )

@@ -26,7 +26,7 @@ def command_line(arguments: list[str]) -> list[str]:
         return [program, *arguments[1:]]
     if name.isidentifier() and importlib.util.find_spec(name):
         return [sys.executable, "-m", *arguments]
-    sys.exit(f"flotilla_socketio: {name} is no command and no module.\n\n{USAGE}")
+    sys.exit(f"flotilla_socketio: {name} is neither a command nor a module.\n\n{USAGE}")
 
 
 def needs_python_path(program: str) -> bool:

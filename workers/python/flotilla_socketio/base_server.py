@@ -116,9 +116,7 @@ class BaseServer:
         two_servers.check_use(self)
         if self.bridge and not self._emitter:
             unsent_calls.watch_exit()
-            self.bridge.warn_once(
-                "push", "an emit waits for the start of the server. Without one, set FLOTILLA_PUSH_URL"
-            )
+            self.bridge.warn_once("push", "an emit waits for the start of the server. In a job, set FLOTILLA_PUSH_URL")
         return self._emitter
 
     def _own_sockets(self, namespace: str | None, rooms: object, skip: object, session: Filter) -> list[str]:

@@ -8,7 +8,7 @@ from flotilla_worker.settings import announce
 
 log = logging.getLogger("flotilla_socketio")
 
-SKIP_ADVICE = "If the middleware checks no login, set FLOTILLA_MIDDLEWARE=skip"
+SKIP_ADVICE = "If the middleware does not authenticate clients, set FLOTILLA_MIDDLEWARE=skip"
 
 
 def print_notice(line: str) -> None:

@@ -43,16 +43,17 @@ PROBE_PAUSE = 0.2
 URL_FIX = "Set FLOTILLA_URL to the gateway.address of one or more nodes, such as ws://10.0.0.1:6001"
 KEY_FIX = "Set FLOTILLA_KEY to one of the gateway.keys of the nodes"
 PROGRAM_FIX = (
-    "Give each program its own cluster, or set FLOTILLA_ROLE=job for one that only emits. If this is the same program "
-    "with another entry module or project name, set FLOTILLA_PROGRAM to the name in quotes"
+    "Give each application its own cluster, or set FLOTILLA_ROLE=job for one that only emits. If this is the same "
+    "application with a different entry module or project name, set FLOTILLA_PROGRAM to the name in quotes"
 )
 CHANNEL_FIX = (
-    "Give each program its own cluster. If this is the same program with another channel for its message "
+    "Give each application its own cluster. If this is the same application with a different channel for its message "
     "queue, set FLOTILLA_PROGRAM to {!r}"
 )
 ONLY_EMITS = (
-    "this server has no handlers and the cluster serves another program, so it gets no clients. Its emits reach that "
-    "program's clients. If it replaces that program, stop the other workers and start it with FLOTILLA_ROLE=worker"
+    "this server has no handlers and the cluster serves another application, so it gets no clients. Its emits reach "
+    "that application's clients. If it replaces that application, stop the other workers and start it with "
+    "FLOTILLA_ROLE=worker"
 )
 # The close code for a worker without handlers that must link again, because it gains or loses the clients.
 STANDING_CHANGED = 4411
@@ -252,10 +253,10 @@ class Nodes:
 
     def check(self, welcome: dict[str, Any], ticket: str | None) -> None:
         if ticket is not None and "arrival" not in welcome:
-            raise UnfitNodeError("the node has not taken the ticket")
+            raise UnfitNodeError("the node has not accepted the ticket to move this worker's sockets")
         # Who is active, and who has which key, holds only for one placement. Another one needs a new link.
         if ticket is not None and welcome.get("placement") != self.placement:
-            raise UnfitNodeError("the node has another gateway.placement")
+            raise UnfitNodeError("the node has a different gateway.placement")
 
     def linked(self) -> None:
         self._failures = self._timeouts = 0
@@ -349,7 +350,7 @@ def misconfiguration(node: str, error: BaseException, program: object) -> str | 
     if isinstance(error, InvalidStatus) and error.response.status_code == 401:
         return f"The node at {node} refused the key. {KEY_FIX}"
     if isinstance(error, InvalidStatus) and error.response.status_code in (200, 400, 404):
-        return f"{node} takes no workers. {URL_FIX}"
+        return f"{node} does not accept workers. {URL_FIX}"
     if isinstance(error, ConnectionClosed) and error.rcvd and error.rcvd.code in (VIOLATION, OTHER_APPLICATION):
         fix = f". {PROGRAM_FIX}" if "one program" in error.rcvd.reason else ""
         if "one channel" in error.rcvd.reason:

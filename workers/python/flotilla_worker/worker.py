@@ -30,8 +30,8 @@ from .standby.role import Role
 H = TypeVar("H", bound=Handler)
 Rooms = str | int | Iterable[str | int]
 ONLY_OWN_SOCKETS = (
-    "this worker is stopping, so disconnect_sockets() without `to` or `session` ends only the sockets that it has not "
-    "handed over. Remove the call from the shutdown code, or name a room"
+    "this worker is stopping, so disconnect_sockets() without `to` or `session` disconnects only the sockets that it "
+    "has not handed over. Remove the call from the shutdown code, or name a room"
 )
 
 

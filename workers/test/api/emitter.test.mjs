@@ -274,7 +274,7 @@ test("process.exit(0) becomes 1 if no node confirms the last emit", async (t) =>
     { cwd: path("") },
   );
   assert.equal(await within("the end of the job", job.ended), 1);
-  assert.match(job.output, /ends before 1 calls of an Emitter are confirmed/);
+  assert.match(job.output, /exits before 1 calls of an Emitter are confirmed/);
 });
 
 test("after its timeout, a call says whether it may have happened", async (t) => {
@@ -300,7 +300,7 @@ test("bad options and arguments throw at once", () => {
     [{ url: "ws://127.0.0.1:7001", key }, /FLOTILLA_PUSH_URL/],
     [{ url, key: "" }, /FLOTILLA_PUSH_KEY/],
     [{ url, key, timeout: "5s" }, /FLOTILLA_PUSH_TIMEOUT/],
-    [{ url, key, retries: 3 }, /retries is no option/],
+    [{ url, key, retries: 3 }, /retries is not an option/],
     [url, /options such as/],
   ])
     assert.throws(() => new Emitter(options), message);

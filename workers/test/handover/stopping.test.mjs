@@ -149,7 +149,7 @@ test("a node that stops ends the last link and its open question", async (t) => 
   await link.take("fetch");
   link.send(["stopping"]);
   assert.equal(await stopped, 0);
-  assert.match(worker.output, /because its link has ended/);
+  assert.match(worker.output, /because its connection to the node has closed/);
   assert.match(worker.output, /^fetched 0$/m);
 });
 
@@ -191,5 +191,5 @@ test("NestJS: an Observable that outlasts the drain timeout warns", async (t) =>
   link.send(STREAM);
   await sync(link);
   assert.equal(await worker.stop("SIGTERM"), "SIGTERM");
-  assert.match(worker.output, /has cut an Observable/);
+  assert.match(worker.output, /has interrupted a NestJS Observable/);
 });

@@ -43,7 +43,7 @@ describe("after a lost link", { concurrency: 3 }, () => {
           link = await nextLink();
           link.send(event(1, "say later", "new"));
           assert.deepEqual((await link.take("emit"))[4], ["said", "new"]);
-          assert.match(worker.output, /link has ended before 2 events/);
+          assert.match(worker.output, /closed before 2 client events/);
         },
       );
 

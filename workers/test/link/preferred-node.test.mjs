@@ -61,7 +61,7 @@ describe("a preferred node", { concurrency: 2 }, () => {
   test("that FLOTILLA_URL lacks causes a warning, and the worker still links", async (t) => {
     const site = await startSite(t, 1);
     await addWorkers(site, ["127.0.0.1:1", "[no:address", "127.0.0.1"]);
-    const warning = `its own node of ${site.nodes[0].addresses.gateway}`;
+    const warning = `on each machine to one of ${site.nodes[0].addresses.gateway}`;
     assert.deepEqual(
       site.workers.map(({ output }) => output.includes(warning)),
       [true, true, false],

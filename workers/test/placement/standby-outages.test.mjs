@@ -184,9 +184,9 @@ describe("a standby", { concurrency: true }, () => {
       const { link, answerer, warns } = await startStandby(t, kind, undefined);
       const next = await listen(t, answering("next"));
 
-      await t.test("waits only once if no worker says that it is active", async () => {
+      await t.test("waits only once if no worker reports that it is active", async () => {
         assert.equal(await answerer(), "nobody");
-        await warns(/no worker says that it is active/);
+        await warns(/no worker reports that it is active/);
         // A request that waited would ask, and get this answer.
         await link.sync();
         await link.setActive(next.url);

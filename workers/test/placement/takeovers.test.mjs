@@ -14,7 +14,7 @@ import { FLOTILLA, Process, path, startCluster, until, untilWorkers, within } fr
 import { launch } from "../lib/launch.mjs";
 
 const SINGLE = { "gateway.placement": "single", "raft.durability": "os", "gateway.worker_timeout": "6s" };
-const RESTART = /standby exits, because another worker has served.*FLOTILLA_TAKEOVER=immediate/;
+const RESTART = /standby exits, because another worker has been active.*FLOTILLA_TAKEOVER=immediate/;
 const GUNICORN = "gunicorn --threads 8 -b 127.0.0.1:0 notes:app";
 /** The command, and its `KIND`. */
 const PROGRAMS = {

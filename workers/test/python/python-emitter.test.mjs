@@ -92,7 +92,7 @@ for team in "7", "8":
     emitter.emit("nobody", session={"team": team})`;
     const [status, output] = await runJob(t, code, env);
     assert.equal(status, 0);
-    assert.match(output, /^the node reports for a call of an Emitter: .*"7" does not match 7.*\n$/);
+    assert.match(output, /^the node reports a problem with an Emitter call: .*"7" does not match 7.*\n$/);
   });
 
   await t.test("jobs of python-socketio and Flask-SocketIO change one import", async (t) => {
@@ -260,7 +260,7 @@ for attempt in (
       /^PushError BadKey.*FLOTILLA_PUSH_KEY/,
       /^ConfigurationError.*FLOTILLA_PUSH_URL/,
       /^ValueError session is empty/,
-      /^ValueError Name the sockets/,
+      /^ValueError Select the sockets/,
       /^PushError TooLarge/,
     ];
     lines.forEach((line, i) => assert.match(output.split("\n")[i], line));

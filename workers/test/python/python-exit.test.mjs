@@ -41,7 +41,7 @@ describe("after SIGTERM", { concurrency: 2 }, () => {
       const calls = link.frames.filter((frame) => CALLS.includes(frame[0]) && !isToken(frame)).map(([kind]) => kind);
       assert.deepEqual(calls, obstacle ? [] : ["sockets_leave", "sockets_disconnect", "emit"], app.output);
       assert.equal(app.output.split("is lost, because this worker has stopped").length - 1, obstacle ? 1 : 0);
-      assert.equal(app.output.split("ends only the sockets").length - 1, KIND === "worker" ? 1 : 0);
+      assert.equal(app.output.split("disconnects only the sockets").length - 1, KIND === "worker" ? 1 : 0);
       assert.doesNotMatch(app.output, /Traceback|may not have taken effect|background tasks/);
     });
   }

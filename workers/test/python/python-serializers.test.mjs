@@ -103,7 +103,7 @@ describe("a Python server", { concurrency: 2 }, () => {
   }
 
   for (const [options, message] of [
-    ["serializer=Hiding", /serializer Hiding has its own __init__.*option json/],
+    ["serializer=Hiding", /serializer Hiding has its own __init__.*json option/],
     ["serializer=Writing", /has its own deconstruct_binary/],
     ["serializer=MsgPackPacket.configure(ext_hook=print)", /has its own ext_hook/],
     ["json=types.SimpleNamespace(dumps=lambda value, **_: repr(value), loads=loads)", /does not write JSON/],

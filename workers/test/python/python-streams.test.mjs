@@ -61,7 +61,7 @@ describe("with a scripted node", { concurrency: 3 }, () => {
         await ackOf(link, 1);
         const tokens = emitsOf(link).map(([[, token]]) => token);
         assert.deepEqual(tokens, [...tokens.keys()]);
-        assert.equal(count("without a suspension"), 0);
+        assert.equal(count("without yielding"), 0);
       });
 
       await check("one overdue emit does not reorder a client's events", MODE === "asgi", async () => {
@@ -78,8 +78,8 @@ describe("with a scripted node", { concurrency: 3 }, () => {
         link.send(event(reader, 1, "tokens", tokens));
         await ackOf(link, 1);
         assert.equal(messages.find((frames) => frames.some(isEmit)).filter(isEmit).length, tokens);
-        await says("without a suspension.*await socket.drain");
-        assert.equal(count("without a suspension"), 1);
+        await says("without yielding.*await socket.drain");
+        assert.equal(count("without yielding"), 1);
       });
 
       await t.test("direct marks only its own emit", async () => {

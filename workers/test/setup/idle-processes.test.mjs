@@ -120,7 +120,7 @@ describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
     ["a job with ports of its own", SHOWS_INFO + JOB, /^INFO:.*accepts no connections.*call sio.start\(\)/m],
     ["a job that has built the application", SHOWS_INFO + JOB_WITH_APPLICATION, /^INFO:.*accepts no connections/m],
     ["a web server that only emits", SHOWS_INFO + WITHOUT_HANDLERS, /^INFO:.*accepts no connections/m],
-    ["install() after the server", TOO_LATE, /too late.*python -m flotilla_socketio/],
+    ["install() after the server", TOO_LATE, /was called after a Socket.IO server.*python -m flotilla_socketio/],
     ["install() after the import of a class", EARLY_IMPORT, /imported before install.*python -m flotilla_socketio/],
     ["gevent under a web server with threads", WRONG_MODE, /no greenlet.*async_mode='threading'/],
   ]) {
@@ -205,7 +205,7 @@ describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
     });
   }
 
-  test("says that register cannot reach into a bundle", async (t) => {
+  test("says that register cannot replace code inside a bundle", async (t) => {
     const cluster = await startCluster(t, 1);
     const outfile = join(cluster.directory, "bundle.cjs");
     await build({
@@ -215,7 +215,7 @@ describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
       minify: true,
       outfile,
     });
-    await launch(t, ["node", outfile], REGISTER, cluster).says(/takes no clients.*cannot reach into a bundle/);
+    await launch(t, ["node", outfile], REGISTER, cluster).says(/takes no clients.*cannot replace code inside a bundle/);
   });
 
   test("takes clients from an ES bundle with the changed import", async (t) => {
@@ -234,7 +234,7 @@ describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
     await build({ entryPoints: [path("test/apps/launched/app.js")], bundle: true, platform: "node", alias, outfile });
     const app = launch(t, ["node", outfile], {}, cluster);
     assert.equal(await within("the end", app.ended), 1);
-    assert.match(app.output, /^Error: An alias leads socket\.io.*Remove the alias/m);
+    assert.match(app.output, /^Error: An alias resolves socket\.io.*Remove the alias/m);
   });
 
   test("does not warn as the reloader of a slow child", async (t) => {
@@ -300,6 +300,6 @@ describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
     );
     assert.deepEqual(await within("the ends", Promise.all([known.ended, unknown.ended])), [0, 1]);
     assert.equal(known.output, "kept flotilla_socketio.flask\n");
-    assert.match(unknown.output, /no-such-server is no command/);
+    assert.match(unknown.output, /no-such-server is neither a command/);
   });
 });

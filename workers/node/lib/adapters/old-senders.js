@@ -40,7 +40,7 @@ function warnOfOldEmitter(file) {
   if (!name || replacedEmitters.has(name) || readsAdapter || !hasLeftRedis()) return;
   warnOnce(
     name,
-    `This process loads ${name}, whose emits reach no client of a worker that lacks its adapter. ${EMITTER_FIX}`,
+    `This process loads ${name}, whose emits reach no client unless the workers use its adapter. ${EMITTER_FIX}`,
   );
 }
 
@@ -54,7 +54,7 @@ function guardOldEmitter(file, module) {
   if (!name || !EMITTER_MAIN_FILE.test(file)) return;
   const check = () => {
     if (hasLeftRedis() && !readsAdapter)
-      throw new Error(`The emits of ${name} reach no client of a worker that lacks its adapter. ${EMITTER_FIX}`);
+      throw new Error(`The emits of ${name} reach no client unless the workers use its adapter. ${EMITTER_FIX}`);
   };
   // `socket.io-emitter` exports a function.
   const [owner, key] = typeof module.exports === "function" ? [module, "exports"] : [module.exports, "Emitter"];

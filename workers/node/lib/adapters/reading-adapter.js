@@ -16,7 +16,7 @@ const emptyNamespaces = new WeakSet();
 function warnOfUnreadCall(call) {
   printOnce(
     "unread call",
-    `Another service has sent ${call} through your adapter, but workers take only plain broadcasts from it. ` +
+    `Another service has sent ${call} through your adapter, but workers accept only plain broadcasts from the adapter. ` +
       "Use @flotilla/socket.io/emitter in that service, or set FLOTILLA_ADAPTER=keep in all workers",
   );
 }

@@ -23,7 +23,7 @@ function warnOfFailure(error) {
   printOnce(
     "adapter failure",
     `Your adapter cannot receive broadcasts (${error?.message || error?.code || error}), so emits that other services ` +
-      "publish there do not reach clients until it can. If no service does that, remove the adapter",
+      "publish there do not reach clients until that is fixed. If no service does that, remove the adapter",
   );
 }
 

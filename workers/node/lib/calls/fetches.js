@@ -51,7 +51,7 @@ class Fetches {
   fetch(target, timeoutMs) {
     return new Promise((resolve, reject) => {
       if (this.#open.size >= MAX_CALLS)
-        return reject(failure(`fetchSockets: ${MAX_CALLS} calls wait for the cluster already`, "TooManyAsks"));
+        return reject(failure(`fetchSockets: ${MAX_CALLS} calls are already waiting for the cluster`, "TooManyAsks"));
       const calledAt = performance.now();
       /** @type {Call} */
       const call = { calledAt, endsAt: calledAt + (timeoutMs ?? Infinity), resolve, reject };
@@ -152,7 +152,7 @@ class Fetches {
     const isStalled = waited >= LONG_WAIT_MS && performance.now() - this.#progressAt >= LONG_WAIT_MS;
     if (isStalled && !this.#hasWarned) {
       const cause = this.#worker.link ? "a node or a worker that does not answer" : "a link to a node";
-      warn(`fetchSockets() has waited ${LONG_WAIT_MS} ms for ${cause}. It goes on waiting`);
+      warn(`fetchSockets() has waited ${LONG_WAIT_MS} ms for ${cause}. It is still waiting`);
     }
     this.#hasWarned = waited >= LONG_WAIT_MS && (isStalled || this.#hasWarned);
     // Each attempt loads the nodes that do answer, so the pause grows with the wait.

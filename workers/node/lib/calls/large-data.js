@@ -73,7 +73,7 @@ function ask({ link, questions }, frame, take) {
 
 /** @param {string} reason */
 const warnOfOldData = (reason) =>
-  warnOnce(reason, `fetchSockets() lacks a socket's present data or handshake, because ${reason}`);
+  warnOnce(reason, `fetchSockets() lacks a socket's current data or handshake, because ${reason}`);
 
 /**
  * @param {any} row

@@ -25,8 +25,9 @@ const MAX_BYTES = 16 * 1024 * 1024;
 const RESERVE_BYTES = 4 * 1024 * 1024;
 const FULL =
   "16 MiB of calls are waiting for a node of FLOTILLA_URL that has a quorum. " +
-  "Further emits and joins are dropped, and all clients will then get new sockets";
-const RESERVE_FULL = "The reserve of 4 MiB for leaves and disconnects is full, too. Further ones may be lost";
+  "New emits and joins are dropped, and all clients will then get new sockets";
+const RESERVE_FULL =
+  "The reserve of 4 MiB for leaves and disconnects is full, too. New leaves and disconnects may be lost";
 const UNACKNOWLEDGED = "emits or changes may be lost, because this worker stops before the cluster has confirmed them";
 const NO_LINK = "queued emits or changes are lost, because this worker has no link. List several nodes in FLOTILLA_URL";
 const NOT_ACTIVE =

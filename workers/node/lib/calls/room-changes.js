@@ -32,7 +32,9 @@ class RoomChanges {
   async #confirm() {
     const isConfirmed = await this.#ask(this.lastNamespace);
     if (!isConfirmed && !this.#hasWarned)
-      warn("The cluster has not confirmed an awaited join or leave, which may have failed. The application goes on");
+      warn(
+        "The cluster has not confirmed an awaited join or leave, which may have failed. The await has resolved anyway",
+      );
     this.#hasWarned = !isConfirmed;
   }
 

@@ -16,7 +16,7 @@ const objectNames = new WeakMap();
 function objectName(room) {
   warnOnce(
     "object",
-    "An object is used as a room. Only this very object names that room. Use a string, such as its id",
+    "An object is used as a room. Another object with equal contents is a different room. Use a string, such as its id",
   );
   const name = objectNames.get(room) ?? `object:${randomUUID()}`;
   objectNames.set(room, name);

@@ -93,7 +93,7 @@ class ServerEvents {
     namespace.serverSideEmitWithAck = (/** @type {unknown[]} */ ...args) =>
       serverSideEmitWithAck.apply(namespace, args).catch((/** @type {any} */ error) => {
         if (!outageErrors.has(error)) throw error;
-        if (!this.#hasWarned) warn("serverSideEmitWithAck() lacks the answers of workers that were out of reach");
+        if (!this.#hasWarned) warn("serverSideEmitWithAck() lacks the answers of workers that were unreachable");
         this.#hasWarned = true;
         // Not enumerable, so that the result still equals a plain array.
         return Object.defineProperty(error.responses, "partial", { value: true });

@@ -51,7 +51,7 @@ function narrowFilter(earlier, filter) {
         `The filter for "${key}" must be a string, a number, a boolean or null. For one of several values, use rooms`,
       );
     if (earlier && Object.hasOwn(earlier, key) && !isSameValue(key, earlier[key], value))
-      throw new TypeError(`No session has two values for "${key}". Emit once for each value, or use rooms`);
+      throw new TypeError(`The session filter has two values for "${key}". Emit once for each value, or use rooms`);
   }
   const narrowed = { ...earlier, ...Object.fromEntries(entries) };
   if (Object.keys(narrowed).length > MAX_FILTER_KEYS)

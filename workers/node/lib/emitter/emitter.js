@@ -136,7 +136,7 @@ class BroadcastOperator {
     if (typeof event !== "string") throw new TypeError("The name of an event must be a string");
     if (RESERVED_EVENTS.has(event)) throw new Error(`"${event}" is a reserved event name`);
     if (typeof args.at(-1) === "function")
-      throw new TypeError("An Emitter gets no acks. Remove the callback, or use the call ask of the HTTP API");
+      throw new TypeError("An Emitter gets no acks. Remove the callback, or use the ask endpoint of the HTTP API");
     const { json, attachments } = encode(args);
     const fields = JSON.stringify({
       to: this.#to(),
@@ -222,7 +222,7 @@ class Emitter extends BroadcastOperator {
   constructor(options = {}, redisOptions, namespace = "/") {
     const isRedis = typeof options?.publish === "function";
     if (!isRedis && !isObject(options))
-      throw new TypeError('Pass Emitter nothing, or options such as { url: "http://10.0.0.1:7001", key: "…" }');
+      throw new TypeError('Emitter takes no argument, or options such as { url: "http://10.0.0.1:7001", key: "…" }');
     const route = options instanceof CallRoute ? options : new CallRoute(isRedis ? {} : options);
     const nsp = namespaceName(namespace);
     super(route, { namespace: nsp });
@@ -247,7 +247,7 @@ class Emitter extends BroadcastOperator {
   /** @param {unknown} user */
   revoke(user) {
     if (typeof user !== "string" && !Number.isSafeInteger(user))
-      throw new TypeError("Name the user of the tokens with a string or an integer");
+      throw new TypeError("The user whose tokens are revoked must be a string or an integer");
     return this.#route.add({ name: "revoke", namespace: this.nsp, body: JSON.stringify({ sub: user }) });
   }
 
@@ -258,7 +258,7 @@ class Emitter extends BroadcastOperator {
   revokeLogin(user, login) {
     // Without a login, the call would revoke all logins of the user.
     if (![user, login].every((name) => typeof name === "string" || Number.isSafeInteger(name)))
-      throw new TypeError("Name the user and the login of the tokens, each with a string or an integer");
+      throw new TypeError("The user and the login whose tokens are revoked must each be a string or an integer");
     return this.#route.add({ name: "revoke", namespace: this.nsp, body: JSON.stringify({ sub: user, login }) });
   }
 

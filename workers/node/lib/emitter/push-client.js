@@ -69,13 +69,13 @@ async function readResponse({ host }, response) {
     const { hint } = answer;
     // A job may repeat one mistake for each of its users.
     if (typeof hint === "string")
-      warnOnce(hint.replace(/-?\d[\d.]*/g, ""), `The node at ${host} reports for a call of an Emitter: ${hint}`);
+      warnOnce(hint.replace(/-?\d[\d.]*/g, ""), `The node at ${host} reports a problem with an Emitter call: ${hint}`);
     return answer;
   }
   const retryAfterMs = Number(headers["retry-after"]) * 1000 || 0;
   if (typeof answer?.error?.code !== "string") {
     const happened = status >= 500 ? "unknown" : "no";
-    const message = `${host} answered HTTP ${status}, and not as a node does. ${URL_FIX}`;
+    const message = `${host} answered HTTP ${status}, which is not the response of a Flotilla node. ${URL_FIX}`;
     return new PushError(message, { code: "BadAnswer", happened, status, retryAfterMs });
   }
   const { code, message, happened } = answer.error;
@@ -100,7 +100,7 @@ function readPushOptions(options) {
     ...unknown
   } = options;
   const [misspelt] = Object.keys(unknown);
-  if (misspelt) throw new Error(`${misspelt} is no option of Emitter. Use url, key, tls or timeout`);
+  if (misspelt) throw new Error(`${misspelt} is not an option of Emitter. Use url, key, tls or timeout`);
   // A node for development has no keys.
   if (key !== undefined && (typeof key !== "string" || !/^[ -~]+$/.test(key.trim())))
     throw new Error(`The key is missing or invalid. ${KEY_FIX}`);

@@ -83,7 +83,7 @@ class PushQueue {
       for (const queue of busyQueues) {
         if (!queue.#reportsExit) continue;
         const { count, failure = "Await emitter.flush() before process.exit()" } = queue.finishAtExit();
-        if (count > 0) reportLoss(`The process ends before ${count} calls of an Emitter are confirmed. ${failure}`);
+        if (count > 0) reportLoss(`The process exits before ${count} calls of an Emitter are confirmed. ${failure}`);
       }
     });
   }
@@ -104,7 +104,7 @@ class PushQueue {
   add(request) {
     const bytes = Buffer.byteLength(request.body);
     if (this.#waitingBytes + bytes > MAX_WAITING_BYTES)
-      throw new Error("128 MiB of calls wait for the nodes. Await emitter.flush() from time to time");
+      throw new Error("128 MiB of calls are waiting for the nodes. Await emitter.flush() from time to time");
     /** @type {Outcome} */
     const outcome = new Outcome((resolve, reject) => {
       /** @type {Call["settle"]} */
@@ -175,7 +175,7 @@ class PushQueue {
 
   /** Fails the calls behind the present request. */
   cancelWaiting() {
-    const error = new PushError("An earlier request has no answer", { code: "Unreachable", happened: "no" });
+    const error = new PushError("An earlier request got no response", { code: "Unreachable", happened: "no" });
     this.#finish(this.#waiting.splice(0), error);
   }
 

@@ -36,7 +36,7 @@ class BacklogReports {
       this.#warnedAt = now;
       warn(
         `Emits pile up in this worker: ${unsentBytes} bytes wait for the node at ${url.host}, the oldest for ${Math.round(ageMs / 1000)} s. ` +
-          "Acks wait behind them. Emit less, or add nodes or bandwidth",
+          "Acks are queued behind them. Emit less, or add nodes or bandwidth",
       );
     }
     const hasNews = isPiling || this.#hasReportedBytes || outbound.dropped > 0;

@@ -24,7 +24,7 @@ function findPreferredUrl(urls) {
   if (found) return found;
   const hosts = urls.map((url) => url.host).join(", ");
   printWarning(
-    `FLOTILLA_PREFERRED_NODE has no effect, because FLOTILLA_URL lacks ${JSON.stringify(wanted)}. Leave it empty, or give each machine its own node of ${hosts}`,
+    `FLOTILLA_PREFERRED_NODE has no effect, because FLOTILLA_URL lacks ${JSON.stringify(wanted)}. Leave it empty, or set it on each machine to one of ${hosts}`,
   );
   return undefined;
 }

@@ -11,11 +11,11 @@ const { printOnce } = require("../warnings");
 const PATIENCE_MS = 5000;
 const BUNDLED =
   "This process has FLOTILLA_URL, but its Socket.IO server takes no clients of the cluster. " +
-  'register cannot reach into a bundle: mark socket.io as external, or import "@flotilla/socket.io" in its place';
+  'register cannot replace code inside a bundle: mark socket.io as external, or import "@flotilla/socket.io" in its place';
 const PLAIN_CHILD =
   "This process has no Socket.IO server, and has started a Node.js process without register. A server there takes no " +
   'clients of the cluster. Put NODE_OPTIONS="--require @flotilla/socket.io/register" before your command, and let your ' +
-  "launcher pass that variable on";
+  "launcher pass NODE_OPTIONS to its child processes";
 const NOT_STARTED =
   "A Socket.IO server gets requests, but has not started, so they fail. " +
   "Call io.start() when its handlers are ready, or attach it to the HTTP server that listens";

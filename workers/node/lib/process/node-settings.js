@@ -25,9 +25,9 @@ const PATH = /^(\/(?!\.\.?(\/|$))([\w.~!$&'()*+,;=:@-]|%[\da-f]{2})*)+$/i;
 
 /** The options without a setting, each with its fix. */
 const IGNORED_OPTIONS = {
-  httpRequestBodyTimeout: "They have their own limits",
+  httpRequestBodyTimeout: "The nodes have their own limits",
   initialPacket: "Emit in the connection handler",
-  maxBufferedChunks: "They have their own limits",
+  maxBufferedChunks: "The nodes have their own limits",
   wsEngine: "Remove it",
 };
 

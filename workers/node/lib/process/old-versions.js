@@ -56,7 +56,7 @@ function replacementFor(folder, current) {
   const replaced = `register has replaced Socket.IO ${version} in ${folder} by version 4`;
   if (major === 1 || major === 2) {
     warn(
-      `${replaced}, which has another API: io.sockets.sockets, socket.rooms and adapter.rooms are Maps and Sets, ` +
+      `${replaced}, which has a different API: io.sockets.sockets, socket.rooms and adapter.rooms are Maps and Sets, ` +
         `and io.origins, io.clients and io.sockets.connected are gone. Test the application, or upgrade its Socket.IO. ${DIALECTS}`,
     );
     return Object.assign(createForVersion2, current, { listen: createForVersion2 });

@@ -16,7 +16,7 @@ function changeFile(change) {
   } catch (/** @type {any} */ error) {
     warnOnce(
       "ready file",
-      `Set FLOTILLA_READY_FILE to a file in a folder that this worker may write to: ${error.message}`,
+      `Set FLOTILLA_READY_FILE to a file in a directory that this worker can write to: ${error.message}`,
     );
   }
 }

@@ -13,7 +13,7 @@ const { printNotice, printWarning, warn, warnOnce } = require("../warnings");
 
 /** How long `flotilla try` may take to restart its nodes, before the worker warns that it has no link. */
 const RESTART_MS = 60_000;
-const PASTE = "Put this into the settings of all nodes";
+const PASTE = "Add this to the settings of all nodes";
 
 /** @param {Difference[]} differences */
 const optionsOf = (differences) => [...new Set(differences.map(({ option }) => option))].join(", ");

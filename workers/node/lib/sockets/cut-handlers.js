@@ -46,7 +46,7 @@ class CutHandlers {
     if (count === 0 || !link.isOpen) return;
     for (const { number } of this.#waiting) link.send("close", number, true);
     warn(
-      `This worker has stopped with ${count} running ${count === 1 ? "handler" : "handlers"}, whose acks and further emits are lost. ` +
+      `This worker has stopped with ${count} running ${count === 1 ? "handler" : "handlers"}, whose acks and remaining emits are lost. ` +
         `Raise FLOTILLA_WORKER_DRAIN_TIMEOUT, which is ${this.#drainTimeout} ms`,
     );
   }

@@ -42,8 +42,8 @@ const NODE_WAIT_MS = 10_000;
 const PASS_ON_WAIT_MS = 2000;
 const MAX_NAMED_NAMESPACES = 32;
 const CUT_OBSERVABLE =
-  "A handover has cut an Observable of NestJS, whose further values are lost. " +
-  "Emit the values in an async handler, and set FLOTILLA_WORKER_DRAIN_TIMEOUT above its length";
+  "A handover has interrupted a NestJS Observable, whose remaining values are lost. " +
+  "Emit the values in an async handler, and set FLOTILLA_WORKER_DRAIN_TIMEOUT above that handler's duration";
 
 /** @type {{ [K in SocketFrame[0]]: (handle: SocketHandle, frame: FrameOf<K>) => void }} */
 const SOCKET_FRAMES = {
@@ -99,7 +99,7 @@ const guarded = (rethrows) => (run) => {
   try {
     run();
   } catch (error) {
-    if (!rethrows) return warn(`A handler has failed at the end of a link: ${inspect(error)}`);
+    if (!rethrows) return warn(`A handler has failed while the connection to the node was closing: ${inspect(error)}`);
     nextTick(() => {
       throw error;
     });
@@ -769,7 +769,7 @@ class Dispatcher {
     const skipped = this.#skippedEvents;
     if (skipped > 0)
       warn(
-        `The link has ended before ${skipped} events of its node's clients ran. They are lost if that node has died`,
+        `The connection to the node closed before ${skipped} client events were handled. They are lost if that node has died`,
       );
     this.#move?.abort();
     this.#inquiry?.abort();

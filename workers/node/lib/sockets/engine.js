@@ -26,7 +26,7 @@ const PacketType = { CONNECT: 0, DISCONNECT: 1, EVENT: 2, ACK: 3 };
 
 const SECOND_REFUSAL =
   "The application has admitted a handshake in one worker, and has refused it in the worker that serves it, so that client connects again. " +
-  "If io.engine.use or allowRequest uses up a ticket, move that check into io.use";
+  "If io.engine.use or allowRequest consumes a single-use token, move that check into io.use";
 
 const { BAD_REQUEST, FORBIDDEN, UNKNOWN_SID } = /** @type {any} */ (official.Engine).errors;
 

@@ -70,7 +70,10 @@ class HeldFrames {
     if (this.#isHandling || this.#frames.length === 0) return;
     if (this.#logins > 0) {
       if (this.#frames.length <= MAX_LOGIN_FRAMES) return;
-      warnOnce("slow login", `A client's events are dropped, because more than ${MAX_LOGIN_FRAMES} wait for its login`);
+      warnOnce(
+        "slow login",
+        `A client's events are dropped, because more than ${MAX_LOGIN_FRAMES} are waiting for its middleware to finish`,
+      );
     } else if (this.#waits > 0) {
       if (this.#frames.length <= MAX_FRAMES && performance.now() - this.#frames[0].heldAt < MAX_HOLD_MS) return;
       warnOnce(

@@ -33,7 +33,7 @@ const RETURN_WAIT_MS = 5000;
 const HANDED_OVER_MS = 120_000;
 const LATE_EMIT =
   "This stopped worker still emits on a socket that it has handed over, and FLOTILLA_WORKER_DRAIN_TIMEOUT has passed. Such emits are dropped. " +
-  "A stop runs no disconnect handler, so clear the socket's timers at SIGTERM, or call process.exit() after `await io.close()`. " +
+  "Stopping a worker does not run disconnect handlers, so clear the socket's timers at SIGTERM, or call process.exit() after `await io.close()`. " +
   "For an emit that must arrive, use io.to(socket.id)";
 const HANDED_OVER =
   "A call on a socket was dropped, because the socket was handed over. To reach it, use io.to(socket.id)";

@@ -38,11 +38,11 @@ const PROCESS_PATHS = /^\/(healthz|metrics)\/?(\?|$)/;
 
 const NO_ACTIVE_WORKER = {
   kind: "no active worker",
-  reason: "no worker says that it is active. Check the nodes and the active worker",
+  reason: "no worker reports that it is active. Check the nodes and the active worker",
 };
 const SHARED_PORT =
   "this standby exits, because it shares its port with the active worker, and could not pass requests on. " +
-  "Give each worker its own port, or run one process for each port";
+  "Give each worker its own port, or run one process per port";
 
 /** @param {string} cause */
 const unreachable = (cause) => ({

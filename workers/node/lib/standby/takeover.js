@@ -15,10 +15,10 @@ const RESTART_CODE = 75;
 /** The time in which waiting requests are refused. */
 const LAST_RESPONSES_MS = 20;
 const RESTART =
-  "this standby exits, because another worker has served since its start, so its data may be old. " +
-  "Its supervisor must start it again. If the application loads nothing at its start, set FLOTILLA_TAKEOVER=immediate";
+  "this standby exits, because another worker has been active since it started, so its data may be stale. " +
+  "Its supervisor must start it again. If the application loads no data at startup, set FLOTILLA_TAKEOVER=immediate";
 const NO_SHUTDOWN =
-  "this worker stops without the application's shutdown code, because another worker may have served since its start, so its data may be old. " +
+  "this worker stops without the application's shutdown code, because another worker may have been active since it started, so its data may be stale. " +
   "If this process is a job, set FLOTILLA_ROLE=job";
 
 /** Unlike `process.exit`, runs no listener. Libraries for exit hooks replace it later. */

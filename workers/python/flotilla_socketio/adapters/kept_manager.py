@@ -25,7 +25,7 @@ REPORT_SECONDS = 60
 STILL_SENDS = "an old server or emitter still sends, so FLOTILLA_ADAPTER=keep is still needed"
 NO_QUEUE = (
     "FLOTILLA_ADAPTER is keep, but the server has no message queue, so its clients would miss the packets of old "
-    "servers. Pass it the client_manager or message_queue of those servers, or remove the variable"
+    "servers. Pass it the client_manager or message_queue of those servers, or unset FLOTILLA_ADAPTER"
 )
 
 # Whether the manager is publishing a copy with the key `SERVED`.
@@ -50,7 +50,7 @@ class KeptManager(BridgedManager):
         try:
             super().listen()
         except RuntimeError as error:
-            raise ConfigurationError(f"FLOTILLA_ADAPTER is keep, but the message queue fails: {error}") from error
+            raise ConfigurationError(f"FLOTILLA_ADAPTER is keep, but the message queue has failed: {error}") from error
 
     async def _receive(self, message: Message) -> None:
         if is_served.get() or not self._is_worker or self.bridge.kept is not self:

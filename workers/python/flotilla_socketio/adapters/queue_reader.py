@@ -18,11 +18,11 @@ REPLACED_QUEUE = (
     "own. If other servers on that queue still have clients, set FLOTILLA_ADAPTER=keep"
 )
 UNREACHABLE = (
-    "the message queue cannot be read (%s), so emits that other services publish there do not reach clients until "
-    "it can. If no service does that, remove client_manager or message_queue. This warning is not repeated"
+    "the message queue cannot be read (%s), so emits that other services publish there do not reach clients until that "
+    "is fixed. If no service does that, remove client_manager or message_queue. This warning is not repeated"
 )
 UNREAD_CALL = (
-    "another service has sent %s through the message queue, but workers take only emits from it. Use "
+    "another service has sent %s through the message queue, but workers accept only emits from the queue. Use "
     "flotilla_socketio.Emitter in that service, or set FLOTILLA_ADAPTER=keep in all workers"
 )
 

@@ -49,8 +49,8 @@ OWN_SOCKETS, EXCEPT_SOCKETS = 4, 8
 # After a join or a leave has failed with one of these codes, the client should send its event again.
 OUTAGES = ("NoQuorum", "Timeout", "Draining", "Unreachable")
 SPARED = (
-    "disconnect() has no effect on a socket that this stopping worker has handed over. To end such a socket, use an "
-    "Emitter"
+    "disconnect() has no effect on a socket that this stopping worker has handed over. To disconnect that socket, use "
+    "an Emitter"
 )
 
 
@@ -476,7 +476,7 @@ class Bridge:
     ) -> None:
         """`kind` is "join" or "leave". With `writes_early`, the change leaves before the calling handler blocks."""
         if not isinstance(room, Hashable) or room is None:
-            raise TypeError(f"A room is a string or a number, not {type(room).__name__}")
+            raise TypeError(f"A room must be a string or a number, not {type(room).__name__}")
         if not isinstance(room, str) and has_no_name(room):
             message = f"equal objects of {type(room).__name__} are different rooms, because the class has no __str__"
             self.warn_once(message, message)

@@ -19,7 +19,7 @@ MAX_THREADS = 2000
 MAX_TASKS = 10_000
 ADVICE = "Check the HTTP middleware, and give the calls to its session store a timeout"
 NO_RESPONSE = f"the application has not responded to a handshake within %d s, so the client must try again. {ADVICE}"
-TOO_MANY = f"%d handshakes are waiting in the application, so further clients get status 503 and try again. {ADVICE}"
+TOO_MANY = f"%d handshakes are waiting in the application, so new clients get status 503 and try again. {ADVICE}"
 
 
 class RunningHandshakes:

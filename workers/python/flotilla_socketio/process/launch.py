@@ -37,11 +37,11 @@ NOT_LISTENING = (
     "sio.start() when the application is ready, or set FLOTILLA_ROLE=worker"
 )
 NO_ASYNCIO = (
-    "this process should be a worker, but takes no clients of the cluster, because no loop of asyncio runs. Call "
-    "`await sio.start()` in the loop that shall run the handlers"
+    "this process should be a worker, but takes no clients of the cluster, because no asyncio event loop is running. "
+    "Call `await sio.start()` in the loop that should run the handlers"
 )
 NO_GREENLETS = (
-    "this process takes no clients of the cluster, because async_mode is {0!r} but no greenlet gets its turn. "
+    "this process takes no clients of the cluster, because async_mode is {0!r} but no greenlet gets to run. "
     "Use a web server for {0}, or pass async_mode='threading'"
 )
 

@@ -22,10 +22,10 @@ FINDS_BINARY = {"uses_binary_events", "data_is_binary", "_data_is_binary"}
 # These put a client's attachments into its arguments.
 RESTORES_BINARY = {"add_attachment", "reconstruct_binary", "_reconstruct_binary_internal"}
 OWN_PACKETS = (
-    "The serializer %s has its own %s, which cannot run, because the nodes write and read the packets. Move changes of "
-    "the arguments into a module for the option json, or into dumps_default for msgpack"
+    "The serializer %s has its own %s, which cannot run, because the nodes write and read the packets. Convert the "
+    "arguments in a module that you pass as the json option, or in dumps_default for msgpack"
 )
-NO_JSON = "The module of the option json does not write JSON, but the nodes read only JSON and msgpack"
+NO_JSON = "The module in the json option does not write JSON, but the nodes read only JSON and msgpack"
 
 
 @functools.cache

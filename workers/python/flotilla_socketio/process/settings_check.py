@@ -17,7 +17,7 @@ DEFAULT_PARSER = "default"
 # The longest time that a setting takes.
 MAX_SECONDS = 24 * 60 * 60
 REFUSAL = (
-    "The path or the serializer of this Socket.IO server needs other settings on the nodes. Put this into the settings "
+    "The path or the serializer of this Socket.IO server needs other settings on the nodes. Add this to the settings "
     "of all nodes, and restart them:\n\n%s\n"
 )
 

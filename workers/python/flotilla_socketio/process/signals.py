@@ -28,7 +28,7 @@ CHECK_INTERVAL, HANDOVER_INTERVAL = 0.1, 0.005
 # of its starts. So `Hold` takes them again after each of these pauses, in seconds.
 RETAKE_PAUSES = (0.01, 0.01, 0.02, 0.02, 0.04, 0.1, 0.1, 0.3, 0.4)
 NO_HANDLER = (
-    "SIGTERM will end this process without a handover, because only the main thread can handle signals. "
+    "SIGTERM will terminate this process without a handover, because only the main thread can handle signals. "
     "Import flotilla_socketio and create the server in the main thread, or call sio.shutdown() in a handler of your own"
 )
 

@@ -12,9 +12,9 @@ from ..stacks import stacks_by_thread
 SECONDS = 5
 STACK_LINES = 12
 DEADLOCK = (
-    "no greenlet has run for %d s, while one waits for a join or a leave. If that one holds a lock, this process "
-    "hangs. Use monkey patching, or call confirm_rooms() only outside of locks.\n"
-    "The waiting call:\n%sThe blocked line:\n%s"
+    "no greenlet has run for %d s, while one waits for a join or a leave. If the waiting greenlet holds a lock, this "
+    "process hangs. Use monkey patching, or call confirm_rooms() only outside of locks.\nThe waiting call:\n%sThe "
+    "blocked line:\n%s"
 )
 
 

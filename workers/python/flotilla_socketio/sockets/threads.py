@@ -378,7 +378,7 @@ class Threads:
                 taken.context.run(run_blocking, taken.job())
             except BaseException:
                 # `sys.exit` and the timeouts of gevent end only their handler.
-                log.exception("a handler has ended its thread")
+                log.exception("a handler has terminated its thread")
             if self._pass_on(lane, thread):
                 return
 

@@ -59,15 +59,15 @@ class Obstacle(NamedTuple):
 
 
 NO_ACTIVE_WORKER = Obstacle(
-    "no active worker", "no worker says that it is active. Check the nodes and the active worker"
+    "no active worker", "no worker reports that it is active. Check the nodes and the active worker"
 )
 SHARED_PORT = (
     "this standby exits, because it shares its port with the active worker, and could not pass requests on. Give each "
-    "worker its own port, or run one process for each port, as with gunicorn -w 1"
+    "worker its own port, or run one process per port, as with gunicorn -w 1"
 )
 WEBSOCKET = Obstacle(
     "own websocket",
-    "it cannot pass the application's own WebSockets on. Let the load balancer check /socket.io/active",
+    "it cannot proxy the application's own WebSockets. Let the load balancer check /socket.io/active",
 )
 
 

@@ -17,7 +17,7 @@ from .refusals import ClusterError, NodeWarning
 FIRST_ASK = 2**51
 # Seconds for which a caller waits.
 TIMEOUT = 30
-LINK_ENDED = "the link has ended before the node confirmed a join or a leave"
+LINK_ENDED = "the connection closed before the node confirmed a join or a leave"
 
 Write = Callable[[Payload], object]
 

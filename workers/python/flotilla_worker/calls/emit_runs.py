@@ -14,8 +14,9 @@ OVERDUE_SECONDS = 0.01
 WARNING_SECONDS = 0.25
 WARNING_EMITS = 2
 BLOCKED = (
-    "a handler keeps emitting without a suspension, as over a synchronous iterator. Its emits and all other clients "
-    "wait until it ends. Call `await socket.drain()` or `await asyncio.sleep(0.001)` after each emit"
+    "a handler keeps emitting without yielding to the event loop, as in a loop over a synchronous iterator. Its emits "
+    "and all other clients wait until it ends. Call `await socket.drain()` or `await asyncio.sleep(0.001)` after each "
+    "emit"
 )
 
 

@@ -26,7 +26,7 @@ class Fetches:
     async def fetch(self, attempt: Callable[[], Coroutine[Any, Any, Rows]]) -> Rows:
         """Repeats `attempt` while it raises `ConnectionError`."""
         if self._open >= MAX_CALLS:
-            raise ClusterError(f"{MAX_CALLS} calls of fetch_sockets wait for the cluster already", "TooManyAsks")
+            raise ClusterError(f"{MAX_CALLS} calls of fetch_sockets are already waiting for the cluster", "TooManyAsks")
         self._open += 1
         timer = asyncio.get_running_loop().call_later(LONG_WAIT, self._note_long_wait, attempt)
         called_at = time.monotonic()
@@ -52,7 +52,7 @@ class Fetches:
     def _note_long_wait(self, call: object) -> None:
         if not self._long_waits:
             cause = "a node that does not answer, or a large result" if self._linked.is_set() else "a link to a node"
-            log.warning("fetch_sockets has waited %d s for %s. It goes on waiting", LONG_WAIT, cause)
+            log.warning("fetch_sockets has waited %d s for %s. It is still waiting", LONG_WAIT, cause)
         self._long_waits.add(call)
 
     def end(self) -> None:

@@ -25,9 +25,9 @@ MAX_BYTES = 16 * 2**20
 RESERVE_BYTES = 4 * 2**20
 FULL = (
     "16 MiB of calls are waiting for a node of FLOTILLA_URL that has a quorum. "
-    "Further emits and joins are dropped, and all clients will then get new sockets"
+    "New emits and joins are dropped, and all clients will then get new sockets"
 )
-RESERVE_FULL = "the reserve of 4 MiB for leaves and disconnects is full, too. Further ones may be lost"
+RESERVE_FULL = "the reserve of 4 MiB for leaves and disconnects is full, too. New leaves and disconnects may be lost"
 UNACKNOWLEDGED = "emits or changes may be lost, because this worker stops before the cluster has confirmed them"
 NO_LINK = "queued emits or changes are lost, because this worker has no link. List several nodes in FLOTILLA_URL"
 NOT_ACTIVE = (
@@ -35,8 +35,8 @@ NOT_ACTIVE = (
     "Emit before the disconnect handlers end, and let timers check is_active()"
 )
 LOST = (
-    "an emit or a change is lost, because this worker has stopped and has no link. Without placement, the link stays "
-    "from SIGTERM to the exit. Otherwise use an Emitter for such calls"
+    "an emit or a change is lost, because this worker has stopped and has no link. Only a worker without placement "
+    "stays connected from SIGTERM until it exits. Use an Emitter for such calls"
 )
 GAP = Payload('["gap"]', (), REMOVAL)
 # Keeps the place of a sequence number that is not resent.

@@ -10,7 +10,7 @@ from ..link.outbox import Outbox
 
 # A node logs no more of a refusal.
 MAX_REFUSAL_CHARS = 100
-NO_COROUTINE = "This server cannot await. Give on_presence a function without async"
+NO_COROUTINE = "This server cannot await. Pass on_presence a function that is not async"
 
 
 class PresenceEvent(TypedDict):

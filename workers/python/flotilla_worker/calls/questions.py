@@ -41,4 +41,4 @@ class Questions:
 
     def abandon(self) -> None:
         for ask in self._open:
-            self.fail(ask, "the link ended before the answer")
+            self.fail(ask, "the connection to the node closed before the answer arrived")

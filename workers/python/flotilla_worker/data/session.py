@@ -24,7 +24,7 @@ def checked_filter(session: object) -> dict[str, Any]:
     if not isinstance(session, Mapping) or not all(isinstance(key, str) for key in session):
         raise TypeError(f"session must be a dict such as {{'team': 7}}, not {type(session).__name__}")
     if not session:
-        raise ValueError("session is empty, and would select everybody. Name a key, or leave session out")
+        raise ValueError("session is empty, and would select everybody. Add a key, or omit session")
     return dict(session)
 
 

@@ -39,7 +39,7 @@ def target(namespace: str | None, rooms: object, skip: object, session: Filter |
 
 def check_sockets(sid: object, session: Filter | None) -> None:
     if sid is None and session is None:
-        raise ValueError("Name the sockets with sid or with session")
+        raise ValueError("Select the sockets with sid or with session")
 
 
 class Emitter:
@@ -183,7 +183,7 @@ class Emitter:
         """The same for one login of the user, such as that of a phone. The nodes need `auth.claims.login`."""
         # Without a login, the call would revoke all logins of the user.
         if not isinstance(login, (str, int)):
-            raise TypeError("Name the login of the tokens with a string or an integer")
+            raise TypeError("The login whose tokens are revoked must be a string or an integer")
         self._call("revoke", to_json({"sub": user, "login": login}))
 
     def _change(

@@ -113,7 +113,7 @@ class PushClient:
         # A job may repeat one mistake for each of its users.
         if isinstance(hint, str) and (kind := re.sub(r"-?\d[\d.]*", "", hint)) not in self._hints:
             self._hints.add(kind)
-            log.warning("the node reports for a call of an Emitter: %s. This warning is not repeated", hint)
+            log.warning("the node reports a problem with an Emitter call: %s. This warning is not repeated", hint)
 
     def _attempt(self, node: Node, name: str, body: str, headers: dict[str, str], deadline: float) -> Any:
         connection, happened = self._connection(node), "no"
@@ -161,5 +161,7 @@ def parse_answer(status: int, text: bytes) -> Any:
     except (ValueError, LookupError, TypeError):
         # A proxy in front of the nodes has answered, or another program.
         happened = "unknown" if status >= 500 else "no"
-        raise PushError(f"HTTP {status} is no answer of a node. {URL_FIX}", "BadAnswer", happened, status) from None
+        raise PushError(
+            f"HTTP {status} is not the response of a Flotilla node. {URL_FIX}", "BadAnswer", happened, status
+        ) from None
     raise PushError(f"{message.rstrip('.')}. {KEY_FIX}" if status == 401 else message, code, happened, status)

@@ -12,7 +12,7 @@ MIN_BYTES = 64 * 2**10
 # A warning needs so many looks in a row that find old frames. A blocked event loop causes only one such look.
 SLOW_LOOKS = 3
 PILE_UP = (
-    "emits pile up in this worker: %d bytes wait for the node, the oldest for %.0f s. Acks wait behind them. "
+    "emits pile up in this worker: %d bytes wait for the node, the oldest for %.0f s. Acks are queued behind them. "
     "Emit less, or add nodes or bandwidth"
 )
 

@@ -556,7 +556,7 @@ class Link:
             while before != (before := (self.core.progress, self._writing.unsent_bytes)):
                 if (await asyncio.wait([flush], timeout=NODE_WAIT))[0]:
                     return flush.result()
-            raise TimeoutError("the node has not read in time")
+            raise TimeoutError("the node has not read the worker's data in time")
         finally:
             flush.cancel()
 

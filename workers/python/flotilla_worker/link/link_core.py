@@ -36,7 +36,9 @@ RESTART_SECONDS = 0.5
 REPORT_SECONDS = 0.1
 # These begin the handlers that the next worker would run again.
 REPEATED_FRAMES = ("connect", "connected", "event", "disconnected")
-LEFT_EVENTS = "the link has ended before %d events of its node's clients ran. They are lost if that node has died"
+LEFT_EVENTS = (
+    "the connection to the node closed before %d client events were handled. They are lost if that node has died"
+)
 
 
 @dataclass(frozen=True)

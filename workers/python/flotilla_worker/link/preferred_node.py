@@ -7,7 +7,7 @@ from urllib.parse import SplitResult, urlsplit
 
 UNKNOWN = (
     "FLOTILLA_PREFERRED_NODE has no effect, because FLOTILLA_URL lacks %r. "
-    "Leave it empty, or give each machine its own node of %s"
+    "Leave it empty, or set it on each machine to one of %s"
 )
 
 log = logging.getLogger("flotilla_worker")

@@ -34,7 +34,7 @@ class ReadyFile:
                 change(Path(name))
         except OSError as error:
             if not self._has_warned:
-                log.warning("Set FLOTILLA_READY_FILE to a file in a folder that this worker may write to: %s", error)
+                log.warning("Set FLOTILLA_READY_FILE to a file in a directory that this worker can write to: %s", error)
             self._has_warned = True
 
 

@@ -46,7 +46,7 @@ def should_retry(error: BaseException) -> bool:
 def advice(retries: bool, refusal: str) -> str:
     """For the log. `refusal` is the class by which the package's handlers refuse a client."""
     if retries:
-        return f"The client retries. To refuse it, raise {refusal}"
+        return f"The client retries. To reject it, raise {refusal}"
     return "The error counts as a refusal"
 
 

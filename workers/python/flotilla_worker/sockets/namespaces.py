@@ -11,7 +11,7 @@ MAX_NAMED = 32
 
 def check_namespace(namespace: str) -> None:
     if not namespace.startswith("/"):
-        raise ValueError(f"A namespace starts with a slash: /{namespace}")
+        raise ValueError(f"A namespace must start with a slash: /{namespace}")
 
 
 class Namespaces:

@@ -20,10 +20,10 @@ BINARY_REFUSED = "binary_refused"
 
 MAX_NAME_CHARS, MAX_DETAIL_CHARS = 100, 200
 CUT_HANDLERS = (
-    "this worker has stopped with %d running handlers, whose acks and further emits are lost. "
+    "this worker has stopped with %d running handlers, whose acks and remaining emits are lost. "
     "Raise FLOTILLA_WORKER_DRAIN_TIMEOUT, which is %d ms"
 )
-LOST_ACKS = "the link has ended with %d running handlers, whose acks are lost"
+LOST_ACKS = "the connection to the node closed with %d running handlers, whose acks are lost"
 
 
 class OpenEvent(NamedTuple):

@@ -25,8 +25,8 @@ from .recovery_checks import RecoveryChecks
 ENDED_PAUSE = 0.001
 LATE_EMIT = (
     "this stopped worker still emits on a socket that it has handed over, and FLOTILLA_WORKER_DRAIN_TIMEOUT has "
-    "passed. Such emits are dropped. A stop runs no disconnect handler, so cancel the socket's tasks when the worker "
-    "has stopped. For an emit that must arrive, use worker.emit(..., to=socket.id)"
+    "passed. Such emits are dropped. Stopping a worker does not run disconnect handlers, so cancel the socket's tasks "
+    "when the worker has stopped. For an emit that must arrive, use worker.emit(..., to=socket.id)"
 )
 
 
@@ -144,7 +144,7 @@ class Socket:
         if fate(kind, target=self._life) != "send":
             return Confirmation.immediate()
         if self._outbox.is_closed and not self._ref.is_stale:
-            failure = ClusterError("the link of this socket has ended", "Unreachable") if kind == "join" else None
+            failure = ClusterError("the connection to the node closed", "Unreachable") if kind == "join" else None
             return Confirmation.immediate(failure)
         confirmation = self._link.confirmations.send(self._ref.frame(kind, names), self._outbox.write)
         if not self._outbox.is_immediate():
@@ -172,7 +172,7 @@ class Socket:
 
     def _write_session(self, values: dict[str, Any], remove: list[str]) -> None:
         if not all(isinstance(key, str) for key in (*values, *remove)):
-            raise TypeError("The keys of a session are strings")
+            raise TypeError("The keys of a session must be strings")
         if fate("session", target=self._life) == "send":
             self._outbox.write(self._ref.frame("set_session", values, remove))
             self.session_copy.write(values, remove)

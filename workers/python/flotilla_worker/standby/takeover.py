@@ -26,12 +26,12 @@ LAST_RESPONSES = 0.15
 # A process that has started no server in so many seconds is a job, which needs its own shutdown code.
 LONGEST_START = 300
 RESTART = (
-    "this standby exits, because another worker has served since its start, so its data may be old. Its supervisor "
-    "must start it again. If the application loads nothing at its start, set FLOTILLA_TAKEOVER=immediate"
+    "this standby exits, because another worker has been active since it started, so its data may be stale. Its "
+    "supervisor must start it again. If the application loads no data at startup, set FLOTILLA_TAKEOVER=immediate"
 )
 NO_SHUTDOWN = (
-    "this worker stops without the application's shutdown code, because another worker may have served since its "
-    "start, so its data may be old. If this process is a job, set FLOTILLA_ROLE=job"
+    "this worker stops without the application's shutdown code, because another worker may have been active since it "
+    "started, so its data may be stale. If this process is a job, set FLOTILLA_ROLE=job"
 )
 
 
