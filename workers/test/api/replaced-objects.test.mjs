@@ -1,4 +1,4 @@
-// Each public member and option of an object that a worker replaces works, or the manual names it as a difference.
+// Each public member and option of an object that a worker replaces works, or the docs name it as a difference.
 // official-surface.test.mjs does the same for the server's options, the engine and its connection.
 
 import assert from "node:assert/strict";
@@ -54,7 +54,7 @@ test("a replaced adapter lacks only the listed members, and a read warns once", 
   const { io } = await scriptedServer(t, {}, { adapter: createAdapter(client, client) });
   const { adapter } = io.of("/");
   const lacking = missing(declared("@socket.io/redis-adapter/dist/index", "RedisAdapter"), adapter);
-  assertListed("reference/socketio-compatibility", "Its members `pubClient`", lacking);
+  assertListed("../workers/README", "A replaced Node.js adapter", lacking);
   assert.deepEqual(warnings, []);
   for (const name of lacking) assert.equal(adapter[name], undefined);
   assert.equal(warnings.length, 1);
@@ -63,7 +63,7 @@ test("a replaced adapter lacks only the listed members, and a read warns once", 
     ...declared("@socket.io/redis-adapter/dist/sharded-adapter", "ShardedRedisAdapter"),
     ...declared("@socket.io/redis-streams-adapter/dist/adapter", "RedisStreamsAdapter"),
   ];
-  assertListed("reference/socketio-compatibility", "Its members `pubClient`", missing(others, adapter));
+  assertListed("../workers/README", "A replaced Node.js adapter", missing(others, adapter));
 });
 
 test("a kept adapter has all its members", async (t) => {
@@ -116,12 +116,12 @@ test("the request and the transport lack only the listed members", async (t) => 
     const [, reference] = await pair(t, official, `http://127.0.0.1:${http.address().port}`, { transports });
     const [client, { request, conn }] = await pair(t, io, cluster.nodes[0].url, { transports });
     assertListed(
-      "reference/socketio-compatibility",
+      "../workers/README",
       "`socket.request` lacks",
       missing(membersOf(reference.request), request),
     );
     assertListed(
-      "reference/socketio-compatibility",
+      "../workers/README",
       "transport` lacks",
       missing(declared("engine.io/build/transport", "Transport"), conn.transport),
     );
@@ -159,7 +159,7 @@ test("Python's managers", async (t) => {
       const evaluate = (code) => ask(client, "evaluate", code).catch(() => assert.fail(`${code}\n${worker.output}`));
       const lacking = await evaluate("missing_members()");
       if (FLOTILLA_ADAPTER) assert.deepEqual(lacking, []);
-      else assertListed("reference/socketio-compatibility", "A replaced manager", lacking);
+      else assertListed("../workers/README", "A replaced Python manager", lacking);
 
       for (const manager of ["manager", "sio.manager"]) {
         const members = () => evaluate(`[each for each, _ in ${manager}.get_participants("/", "deck")]`);

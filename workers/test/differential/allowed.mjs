@@ -30,7 +30,7 @@ function sparingOtherWorkers(call, { isStopping }) {
 /** @type {Record<string, Difference>} */
 export const ALLOWED = {
   roomsAreStrings: {
-    link: "reference/socketio-compatibility.md#nodejs-workers",
+    link: "reference/socketio-compatibility.md#rooms-and-sockets",
     quote: 'Rooms are strings, so `7` and `"7"` are one room',
     normalises(key, value) {
       if (key === "rooms" && Array.isArray(value)) return value.map(String);
@@ -40,7 +40,7 @@ export const ALLOWED = {
     },
   },
   ownRoom: {
-    link: "reference/socketio-compatibility.md#nodejs-workers",
+    link: "reference/socketio-compatibility.md#rooms-and-sockets",
     quote: "emits to the id still arrive",
     avoids({ method, chain, args }, { plan, label, script, earlier }) {
       if (method === "leave") return args[0] === label;
@@ -117,19 +117,19 @@ export const ALLOWED = {
     },
   },
   pythonOwnRoom: {
-    link: "reference/socketio-compatibility.md#python-workers",
-    quote: "A socket that leaves the room of its sid stays in that room",
+    link: "reference/socketio-compatibility.md#emits-and-rooms",
+    quote: "A socket cannot leave the room named after its own sid",
     avoids: ({ method, args }) => method === "leave_room" && args[0] === args[1],
   },
   pythonCloseOfSid: {
-    link: "reference/socketio-compatibility.md#python-workers",
+    link: "../workers/README.md#guests-in-python",
     quote: "raises no error, and removes the guests",
     avoids: ({ method, args }, { plan, label }) =>
       method === "close_room" && (args[0] === label || Object.hasOwn(plan.state, args[0])),
   },
   /** python-socketio refuses the room of a sid to the other sockets of the same process. */
   pythonRefusedGuest: {
-    link: "reference/socketio-compatibility.md#python-workers",
+    link: "../workers/README.md#guests-in-python",
     quote: "the socket is a guest for a moment",
     avoids({ on, method, args }, { plan, place, isStopping, offline }) {
       if (method !== "enter_room" || args[0] === args[1]) return false;
@@ -147,7 +147,7 @@ export const ALLOWED = {
       plan.connected.some((socket) => socket.label === args[0] && socket.place === place),
   },
   pythonCloseOfPolling: {
-    link: "reference/socketio-compatibility.md#python-workers",
+    link: "reference/socketio-compatibility.md#emits-and-rooms",
     quote: "a polling client closes its connection",
     normalises(key, observation) {
       if (key !== "" || !observation?.polling) return observation;
@@ -159,7 +159,7 @@ export const ALLOWED = {
     },
   },
   pythonManagerRooms: {
-    link: "reference/socketio-compatibility.md#python-workers",
+    link: "reference/socketio-compatibility.md#emits-and-rooms",
     quote: "are strings if the join came from another process",
     normalises(_key, entry) {
       if (entry?.what !== "own_rooms") return entry;
@@ -168,7 +168,7 @@ export const ALLOWED = {
     },
   },
   pythonCallbackOfRoom: {
-    link: "reference/socketio-compatibility.md#python-workers",
+    link: "reference/socketio-compatibility.md#emits-and-rooms",
     quote: "runs for each client that acknowledges",
     normalises(key, value, { system }) {
       if (key !== "log" || system !== "moved") return value;
@@ -177,7 +177,7 @@ export const ALLOWED = {
     },
   },
   pythonSkipOfEmitter: {
-    link: "reference/socketio-compatibility.md#python-workers",
+    link: "../workers/README.md#guests-in-python",
     quote: "An emitter's `skip_sid` also skips the guests",
     avoids({ on, options }, caller) {
       if (on !== "emitter" || caller.plan.setup.system !== "moved" || !options?.skip_sid) return false;
@@ -185,7 +185,7 @@ export const ALLOWED = {
     },
   },
   pythonToEmptyList: {
-    link: "reference/socketio-compatibility.md#python-workers",
+    link: "reference/socketio-compatibility.md#emits-and-rooms",
     quote: "`to=[]` reaches nobody.",
     officially(call, { plan, place }) {
       // Flask-SocketIO drops an empty target before it calls its server.
