@@ -25,9 +25,13 @@ use crate::util::lock::Lock as _;
 /// ticks and also sends acks.
 const FAILURE_MEMORY: Duration = Duration::from_secs(1);
 
-/// The calls of one handler since its last ack.
+/// The calls of one handler since its last ack. Most handlers have none, and then each swap moves
+/// only a pointer. Without the box, the swaps cost 2% of an event with an ack.
 #[derive(Clone, Default)]
-pub(in crate::server) struct HandlerCalls {
+pub(in crate::server) struct HandlerCalls(Option<Box<Calls>>);
+
+#[derive(Clone, Default)]
+struct Calls {
     unawaited: Option<Unawaited>,
     /// An awaited call has failed for a temporary cause.
     has_met_outage: bool,
@@ -60,14 +64,14 @@ thread_local! {
 }
 
 /// Returns the default while the thread ends.
-fn with_current<R: Default>(change: impl FnOnce(&mut HandlerCalls) -> R) -> R {
+fn with_slot<R: Default>(change: impl FnOnce(&mut HandlerCalls) -> R) -> R {
     let result = CURRENT.try_with(|cell| {
         let mut current = cell.take();
         if !current.is_handler && current.task != task::try_id() {
             current = Current { task: task::try_id(), ..Current::default() };
         }
-        if !current.is_handler {
-            current.calls.unawaited.iter().for_each(Unawaited::forget_old_failure);
+        if let Some(calls) = current.calls.0.as_ref().filter(|_| !current.is_handler) {
+            calls.unawaited.iter().for_each(Unawaited::forget_old_failure);
         }
         let result = change(&mut current.calls);
         cell.set(current);
@@ -76,10 +80,19 @@ fn with_current<R: Default>(change: impl FnOnce(&mut HandlerCalls) -> R) -> R {
     result.unwrap_or_default()
 }
 
+fn with_current<R: Default>(change: impl FnOnce(&mut Calls) -> R) -> R {
+    with_slot(|slot| change(slot.0.get_or_insert_default()))
+}
+
+/// Returns the default if the running code has made no call.
+fn with_existing<R: Default>(change: impl FnOnce(&mut Calls) -> R) -> R {
+    with_slot(|slot| slot.0.as_deref_mut().map(change).unwrap_or_default())
+}
+
 impl HandlerCalls {
     /// A copy for work that continues elsewhere.
     pub(in crate::server) fn current() -> Self {
-        with_current(|calls| calls.clone())
+        with_slot(|calls| calls.clone())
     }
 
     /// Adds the calls that `run` makes.
@@ -129,7 +142,7 @@ pub(in crate::server) fn while_connecting(recipient: &Arc<Recipient>, run: impl 
 /// Lets a change delay the CONNECT, if the running code is a connect handler. The result must learn
 /// whether the cluster has committed the change.
 pub(in crate::server) fn delay_connect() -> Option<impl FnOnce(bool) + Send + 'static> {
-    let recipient = with_current(|calls| calls.connecting.upgrade())?;
+    let recipient = with_existing(|calls| calls.connecting.upgrade())?;
     recipient.extend_connect_hold().then_some(move |is_committed| {
         if is_committed {
             recipient.release_connect();
@@ -146,7 +159,7 @@ pub(crate) fn withhold_ack() {
 
 /// The calls on which an ack depends. `None` if all have succeeded.
 pub(in crate::server) fn take_unawaited() -> Option<Unawaited> {
-    with_current(|calls| calls.unawaited.take()).filter(|unawaited| {
+    with_existing(|calls| calls.unawaited.take()).filter(|unawaited| {
         let outcomes = unawaited.0.locked();
         outcomes.pending > 0 || outcomes.first_failure.is_some()
     })
@@ -160,7 +173,7 @@ pub(in crate::server) fn note_awaited<T>(result: &Result<T, Error>) {
 
 /// Whether the running handler has awaited a call that failed for a temporary cause.
 pub(in crate::server) fn has_met_outage() -> bool {
-    with_current(|calls| calls.has_met_outage)
+    with_existing(|calls| calls.has_met_outage)
 }
 
 pub(super) fn note_rejection(verdict: &Arc<Verdict>) {
@@ -174,7 +187,7 @@ pub(super) fn note_rejection(verdict: &Arc<Verdict>) {
 /// The newest rejection of the running handler that still exists. After the handler has returned an
 /// error, its local values are dropped, so this rejection is inside that error.
 pub(in crate::server) fn remaining_rejection() -> Option<Arc<Verdict>> {
-    with_current(|calls| calls.rejections.iter().rev().find_map(Weak::upgrade))
+    with_existing(|calls| calls.rejections.iter().rev().find_map(Weak::upgrade))
 }
 
 /// A socket that has left misses nothing.

@@ -284,7 +284,7 @@ impl ConnectionHandler for ConnectionSockets {
     }
 
     fn handle_wake(&mut self) -> bool {
-        let any_released = self.finish_connect_holds();
+        let any_released = self.has_connect_holds && self.finish_connect_holds();
         let any_accepted = self.handle_phases() || any_released;
         // The protocol core releases the events that the client sent before its socket was
         // accepted.
