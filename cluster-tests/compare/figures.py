@@ -1,4 +1,4 @@
-"""Writes the speed tables in README.md, the manual and BENCHMARKS.md, and the workers chart, from results.json."""
+"""Writes the speed tables in README.md and the manual, and the workers chart, from results.json."""
 
 import argparse
 import json
@@ -10,7 +10,7 @@ from typing import Any
 
 import charts
 from capacity import FLOTILLA, PEER
-from closed_loop import LATENCY_SECONDS, PLAIN, cells
+from closed_loop import PLAIN, cells
 from processes import HERE
 from sites import STREAMS
 from summary import CPU, FAULTS, REDIS_PAIRS
@@ -21,12 +21,12 @@ LOADS = {
     "bcast-max": "Broadcasts to 1,000 clients, saturating the servers",
     "echo-wave": "Events with acks, saturating the servers",
     "lone": "Events with acks, one at a time",
-    "room": "1,000 emits a second to rooms of ten",
-    "room-20k": "2,000 emits a second to rooms of ten",
-    "dm": "1,000 private messages a second",
-    "dm-10k": "10,000 private messages a second",
-    "login": "100 logins a second",
-    "own": "1,000 emits a second back to their sender",
+    "room": "1,000 emits per second to rooms of ten",
+    "room-20k": "2,000 emits per second to rooms of ten",
+    "dm": "1,000 private messages per second",
+    "dm-10k": "10,000 private messages per second",
+    "login": "100 new connections per second",
+    "own": "1,000 emits per second back to their sender",
 }
 README_LOADS = ("bcast-max", "echo-wave", "dm", "own")
 COLUMNS = {
@@ -36,9 +36,9 @@ COLUMNS = {
     "3 Flotilla, init": "Workers with recovery",
 }
 GROWTH_LOADS = {
-    "mix": "The mix, empty handlers",
-    "busy": "The mix, handlers of 0.6 ms",
-    "all": "Broadcasts to all, in deliveries",
+    "mix": "Mixed load, empty handlers",
+    "busy": "Mixed load, 0.6 ms of CPU time per handler",
+    "all": "Broadcasts to all clients, counted in deliveries",
 }
 SYSTEMS = {PLAIN: "Flotilla", PEER: "Plain Redis", FLOTILLA: "Flotilla with recovery", STREAMS: "Redis Streams"}
 
@@ -67,7 +67,7 @@ def ratio_table(headline: Results) -> str:
     def ratios(columns: Results) -> list[str]:
         return [f"{columns[ours][CPU] / columns[theirs][CPU]:.1f}" for ours, theirs in REDIS_PAIRS.values()]
 
-    headings = ["Load", "Without recovery, against plain Redis", "With recovery, against Redis Streams"]
+    headings = ["Load", "Without recovery, relative to plain Redis", "With recovery, relative to Redis Streams"]
     return table(headings, [[LOADS[load], *ratios(headline[load])] for load in README_LOADS])
 
 
@@ -85,26 +85,8 @@ def growth_table(growth: Results) -> str:
             own = [row for row in growth["steady"] if (row["load"], row["system"]) == (load, system)]
             in_thousands = [row | {"per_second": row["per_second"] / 1000} for row in own]
             rows += [[description, name, *cells(in_thousands, digits=2)]] if own else []
-    scale = (
-        f"Thousands a second at {1000 * LATENCY_SECONDS:g} ms, scaled to one core from {growth['cap']:.0%} of a core"
-    )
     sizes = [f"{count} servers" for count in sorted({row["nodes"] for row in growth["steady"]})]
-    return table([scale.replace("%", " %"), "System", *sizes, "Growth"], rows)
-
-
-def growth_summary(growth: Results) -> str:
-    """The smallest and the largest cluster without recovery, beside plain Redis."""
-
-    def ends(load: str, system: str) -> list[str]:
-        own = [row for row in growth["steady"] if (row["load"], row["system"]) == (load, system)]
-        smallest, *_, largest, factor = cells([row | {"per_second": row["per_second"] / 1000} for row in own], digits=2)
-        return [smallest, largest, factor]
-
-    fewest, *_, most = sorted({row["nodes"] for row in growth["steady"]})
-    headings = ["Load"]
-    for system in (PLAIN, PEER):
-        headings += [f"{SYSTEMS[system]}, {fewest} servers", f"{most} servers", "Growth"]
-    return table(headings, [[name, *ends(load, PLAIN), *ends(load, PEER)] for load, name in GROWTH_LOADS.items()])
+    return table(["Estimated thousands of operations per second", "System", *sizes, "Gain"], rows)
 
 
 def with_tables(path: Path, *tables: str) -> str:
@@ -124,8 +106,7 @@ def files(results: Results) -> dict[Path, str]:
     reports = {LOADS[load]: {name: [row] for name, row in headline[load].items()} for load in LOADS}
     return {
         readme: with_tables(readme, ratio_table(headline)),
-        manual: with_tables(manual, cost_table(headline), growth_summary(results["growth"])),
-        HERE.parent / "BENCHMARKS.md": with_tables(HERE.parent / "BENCHMARKS.md", growth_table(results["growth"])),
+        manual: with_tables(manual, cost_table(headline), growth_table(results["growth"])),
         ROOT / "docs/images/workers.svg": charts.comparison(reports, charts.COMPARISONS["workers"]),
     }
 
