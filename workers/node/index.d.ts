@@ -111,8 +111,9 @@ declare module "socket.io" {
     onPresence(handler: (events: PresenceEvent[]) => unknown): this;
 
     /**
-     * Resolves when this worker's earlier joins and leaves have taken effect on all nodes. Await it before you start
-     * a job whose emit to the room must not be missed. It never rejects: in an outage, it resolves after at most 30 s, with a warning.
+     * Resolves when this worker's earlier joins and leaves have taken effect on all nodes. Await it before you make
+     * another worker emit to the room. The HTTP API and emitters do not need it.
+     * It never rejects: in an outage, it resolves after at most 30 s, with a warning.
      */
     confirmRooms(): Promise<void>;
 

@@ -257,8 +257,8 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
     async def confirm_rooms(self) -> None:
         """Returns when this worker's earlier joins and leaves have taken effect on all nodes.
 
-        Call it after a change for another worker's socket, before you tell another process to emit. In an outage, it
-        logs a warning and returns.
+        Call it after a change for another worker's socket, before you tell another worker to emit. The HTTP API and
+        emitters do not need it. In an outage, it logs a warning and returns.
         """
         if self.bridge:
             await self.bridge.confirm_rooms()

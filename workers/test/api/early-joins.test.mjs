@@ -15,7 +15,8 @@ const ROUNDS = process.env.LONG ? 1000 : 10;
 const KINDS = ["Node.js", "asyncio", "threading", "gevent"];
 const CONNECTS_AT_ONCE = 10;
 const PUSH = { "push.address": "127.0.0.1:0" };
-/** The change and the job's emit take different paths. On a short network, a node that waits for the CPU can lose that race. */
+const SKIPPED_NODE = /a node is slow to confirm the joins of its workers/;
+/** Emits of workers pass no barrier. On a short network, one can overtake the change if a node has to wait for the CPU. */
 const KNOWN_RACE = { todo: "the emit can reach the client's node before the change does" };
 let lastRoom = 0;
 const newRoom = () => `room ${++lastRoom}`;
@@ -26,6 +27,16 @@ async function listen(t, onConnection) {
   await once(server, "listening");
   return server.address().port;
 }
+
+async function call(node, name, body) {
+  const request = { method: "POST", body: JSON.stringify(body) };
+  const response = await fetch(`http://${node.addresses.push}/v1/${name}`, request);
+  const text = await response.text();
+  assert.ok(response.ok, text);
+  return JSON.parse(text);
+}
+
+const emitAt = (node, to, event, argument) => call(node, "emit", { to: { rooms: [to] }, event, args: [argument] });
 
 /** Three nodes whose messages to each other take `ms`. */
 async function startDistantCluster(t, ms) {
@@ -42,7 +53,7 @@ async function startDistantCluster(t, ms) {
       delay(peer, node);
       delay(node, peer);
     });
-    await cluster.addNode({ "cluster.address": address, "cluster.advertise": `127.0.0.1:${port}` });
+    await cluster.addNode({ ...PUSH, "cluster.address": address, "cluster.advertise": `127.0.0.1:${port}` });
   }
   return cluster.start(3);
 }
@@ -54,17 +65,20 @@ async function startSite(t, kind, cluster, redis, env) {
   /** Passes a job to a process other than the one that has started it. */
   site.emitInOtherProcess = (job, from) => queues.find((it) => it !== from).write(`${JSON.stringify(job)}\n`);
   let calls = 0;
-  site.emitByHttp = async ({ room, id, untilFile }) => {
-    const { addresses } = cluster.nodes[calls++ % cluster.nodes.length];
-    const post = async (to, event) => {
-      const body = JSON.stringify({ to: { rooms: [to] }, event, args: [room] });
-      const response = await fetch(`http://${addresses.push}/v1/emit`, { method: "POST", body });
-      assert.equal(response.status, 200, await response.text());
+  /** Runs a job at the next node. `sendNews` makes the call that must see the change. */
+  const byHttp =
+    (sendNews) =>
+    async ({ room, id, untilFile }) => {
+      const node = cluster.nodes[calls++ % cluster.nodes.length];
+      await sendNews(node, room, id);
+      await emitAt(node, id, "end", room);
+      if (untilFile) writeFileSync(untilFile, "");
     };
-    await post(room, "news");
-    await post(id, "end");
-    if (untilFile) writeFileSync(untilFile, "");
-  };
+  site.emitByHttp = byHttp((node, room) => emitAt(node, room, "news", room));
+  site.readByHttp = byHttp(async (node, room, id) => {
+    const { total } = await call(node, "sockets", { to: { rooms: [room] } });
+    if (total === 1) await emitAt(node, id, "news", room);
+  });
   const JOBS = await listen(t, (queue) => {
     queues.push(queue.on("error", () => {}));
     createInterface({ input: queue })
@@ -167,11 +181,32 @@ test("workers", async (t) => {
     await untilWorkers(cluster.nodes, 0);
     await t.test(kind, async (t) => {
       const site = await startSite(t, kind, cluster);
-      await checkJobs(t, site, site.emitByHttp, "the HTTP API", KNOWN_RACE);
+      await checkJobs(t, site, site.emitByHttp, "the HTTP API");
+      if (kind === "Node.js") await checkJobs(t, site, site.readByHttp, "a read of the HTTP API");
       // Not first, because the first call of `fetch` takes longer than the handlers.
       await checkConnects(t, site, site.emitByHttp);
     });
   }
+});
+
+test("workers with direct delivery", async (t) => {
+  const cluster = await startCluster(t, 3, { ...PUSH, "namespaces./.delivery": "direct" });
+  const site = await startSite(t, "Node.js", cluster);
+  await checkJobs(t, site, site.emitByHttp, "the HTTP API");
+});
+
+test("calls skip a frozen node with a worker, and wait for it again when it responds", async (t) => {
+  const cluster = await startCluster(t, 3, PUSH);
+  const site = await startSite(t, "Node.js", cluster);
+  const [caller, frozen] = cluster.nodes;
+  await emitAt(caller, newRoom(), "news");
+  frozen.child.kill("SIGSTOP");
+  await emitAt(caller, newRoom(), "news");
+  await caller.until("a warning", () => SKIPPED_NODE.test(caller.output));
+  frozen.child.kill("SIGCONT");
+  // The node responds to the barrier before it can commit this join.
+  await ask(await connect(t, frozen.url), "join", newRoom());
+  await checkJobs(t, site, site.readByHttp, "a read of the HTTP API");
 });
 
 test("with always_connect, Python's first join does not release the CONNECT before the second", async (t) => {
@@ -207,6 +242,7 @@ test("workers whose nodes are 60 ms apart", async (t) => {
       await t.test("an emit before the join does not reach the socket", (t) =>
         expectForEachJob(t, site, { change: "join", announces: true }, "news,end", rounds),
       );
+      if (kind === "Node.js") await checkJobs(t, site, site.readByHttp, "a read of the HTTP API", { rounds });
     });
   }
 });
