@@ -146,7 +146,7 @@ fn claim_moves_the_socket_and_its_missed_packets_to_another_node() {
     let Effect::SocketRecovered { owner, recovered, .. } = &applied.effects[0] else { panic!() };
     assert_eq!((*owner, recovered.claim), (log.owner(2), 7));
     assert_eq!(recovered.rooms, rooms(&["a"]));
-    assert_eq!(recovered.value.as_ref().unwrap().text, r#"{"u":"x"}"#);
+    assert_eq!(&**recovered.value.as_ref().unwrap().text(), r#"{"u":"x"}"#);
     assert_eq!(log.state.socket(socket(1)).unwrap().owner(), log.owner(2));
     assert_eq!(log.state.nodes_of_room("/", "a").to_vec(), [2]);
 }
