@@ -190,6 +190,7 @@ impl Push {
         }
         let targets = call.targets().into_iter().filter_map(|(_, to)| to);
         let mut namespaces: Vec<_> = targets.map(|to| to.namespace.clone()).collect();
+        namespaces.sort_unstable();
         namespaces.dedup();
         for namespace in namespaces {
             barrier.wait_until_applied(&namespace, index).await;

@@ -240,12 +240,14 @@ impl Shard {
         let Checks { target, plane, .. } = *checks;
         let mut visit_socket = |socket: &mut LocalSocket, slot: u32| {
             if socket.visited == *visit || is_skipped(orphaned, slot, plane) {
-                return;
+                return false;
             }
             socket.visited = *visit;
-            if checks.pass(socket, slot, rooms, early) {
+            let is_recipient = checks.pass(socket, slot, rooms, early);
+            if is_recipient {
                 visitor(socket);
             }
+            is_recipient
         };
         let sessions = || {
             (0..)
@@ -280,10 +282,12 @@ impl Shard {
             for (slot, membership) in rooms.get(room).into_iter().flatten() {
                 let Some(socket) = &mut sockets[*slot as usize] else { continue };
                 if checks.is_member(*membership, *slot, room, early) {
-                    if !membership.replicated && checks.origin.is_some() {
+                    if visit_socket(socket, *slot)
+                        && !membership.replicated
+                        && checks.origin.is_some()
+                    {
                         socket.sent.has_early_packet = true;
                     }
-                    visit_socket(socket, *slot);
                 } else if membership.replicated && checks.origin.is_some() {
                     socket.sent.note_skipped();
                 }

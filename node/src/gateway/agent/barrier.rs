@@ -99,7 +99,7 @@ impl WorkerAgent {
         needs_mark
     }
 
-    /// Called when the link has ended. `next_node` has the worker's new link, if it has moved.
+    /// Called when the link has ended and no change is pending. `next_node` has the worker's new link.
     pub(super) fn leave_barriers(&mut self, next_node: Option<NodeId>) {
         let Some(BarrierProgress { registered, .. }) = self.barriers.take() else { return };
         if let Some(node) = next_node {

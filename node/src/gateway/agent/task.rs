@@ -154,13 +154,11 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
                 agent.complete_move(state, &mut inputs)
             );
             if let Err(end) = moved {
-                agent.leave_barriers(None);
                 warn!(worker = agent.link.hello.name, reason = %end, "worker is lost");
             }
             agent.finish(inputs, EndCause::Other).await;
         }
         Err(end) => {
-            agent.leave_barriers(None);
             let cause = end.cause();
             if cause != EndCause::Other && agent.moves.plan.target().is_none() {
                 gateway.note_end_of_link(agent.link.id);
@@ -491,6 +489,7 @@ impl WorkerAgent {
     /// Tells all routers that the worker is gone, until they confirm it or are lost.
     async fn finish(&mut self, mut inputs: AgentInputs, cause: EndCause) {
         self.complete_actions(&mut inputs).await;
+        self.leave_barriers(None);
         self.report_link_end(cause);
         while self.channels.routers.iter().len() > 0
             || self.listing.must_retry_unlisting(&self.link)

@@ -17,6 +17,7 @@ mod local_links;
 mod patience;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -56,6 +57,8 @@ static WARNINGS: WarningLimit = WarningLimit::new();
 pub(crate) struct Barrier {
     cluster: Arc<Cluster>,
     calls: mpsc::Sender<oneshot::Sender<u64>>,
+    /// The last index that this node has not applied in time. No call waits until it has.
+    missed_index: AtomicU64,
 }
 
 impl Barrier {
@@ -63,7 +66,7 @@ impl Barrier {
         let (calls, waiting) = mpsc::channel(QUEUED_CALLS);
         let rounds = Arc::new(Rounds { cluster: cluster.clone(), nodes: Mutex::default() });
         cluster.spawn(rounds.run(waiting));
-        Self { cluster: cluster.clone(), calls }
+        Self { cluster: cluster.clone(), calls, missed_index: AtomicU64::new(0) }
     }
 
     /// Resolves when the joins and leaves that have reached any node are committed. Returns a log
@@ -82,7 +85,14 @@ impl Barrier {
 
     /// For a call that does not go through the log, and so depends on this node's own state.
     pub(crate) async fn wait_until_applied(&self, namespace: &Namespace, index: u64) {
+        let raft = self.cluster.raft();
+        if raft.applied_index() < self.missed_index.load(Ordering::Relaxed) {
+            return;
+        }
         self.cluster.wait_until_delivered(namespace, index, MAX_WAIT).await;
+        if raft.applied_index() < index {
+            self.missed_index.fetch_max(index, Ordering::Relaxed);
+        }
     }
 }
 
@@ -168,8 +178,8 @@ impl Rounds {
         }
     }
 
-    /// Leaves the node out of later rounds until it has passed the barrier of `request`.
-    fn skip(self: &Arc<Self>, node: NodeId, mut request: BoxFuture<'static, Option<Progress>>) {
+    /// Leaves the node out of later rounds until it has responded to `request`, and has caught up.
+    fn skip(self: &Arc<Self>, node: NodeId, request: BoxFuture<'static, Option<Progress>>) {
         if !self.nodes.locked().entry(node).or_default().begin_skipping() {
             return;
         }
@@ -182,10 +192,22 @@ impl Rounds {
         }
         let rounds = self.clone();
         self.cluster.spawn(async move {
-            while let Some(Progress::Waiting(number)) = request.await {
-                request = rounds.clone().ask(node, Some(number)).boxed();
+            rounds.until_passed(node, request.await).await;
+            // Otherwise a lasting backlog would delay calls again and again.
+            loop {
+                let began = Instant::now();
+                rounds.until_passed(node, rounds.clone().ask(node, None).await).await;
+                if began.elapsed() < MAX_WAIT / 2 {
+                    break;
+                }
             }
             rounds.nodes.locked().entry(node).or_default().end_skipping();
         });
+    }
+
+    async fn until_passed(self: &Arc<Self>, node: NodeId, mut progress: Option<Progress>) {
+        while let Some(Progress::Waiting(number)) = progress {
+            progress = self.clone().ask(node, Some(number)).await;
+        }
     }
 }
