@@ -150,18 +150,18 @@ test("Prometheus watches the cluster of flotilla dev", async (t) => {
 
   await t.test("slow handlers", async () => {
     plans.search = { ms: 3000 };
-    await shows(firing("AcksSlow", 'event="other"'), `${panel("Time until the ack, 95 %")} > 2.5`);
+    await shows(firing("AcksSlow", 'event="other"'), `${panel("Ack latency, p95")} > 2.5`);
     await warns(/slower than usual for "search"/);
     plans.search = { ms: 8000 };
   });
 
   await t.test("hung handlers", async () => {
     plans.load = { ms: 3_600_000 };
-    await shows(firing("AcksStopped", 'event="load"'), `${panel("Overdue acks")} > 0`, `${panel("Awaited acks")} > 0`);
+    await shows(firing("AcksStopped", 'event="load"'), `${panel("Overdue acks")} > 0`, `${panel("Pending acks")} > 0`);
     await warns(/missing for "load"/);
   });
 
-  await t.test("very slow handlers", () => shows(firing("EventsWait"), `${panel("Time until the ack, 95 %")} > 5`));
+  await t.test("very slow handlers", () => shows(firing("EventsWait"), `${panel("Ack latency, p95")} > 5`));
 
   await t.test("failing handlers", async () => {
     plans.save = { fails: true };
