@@ -12,7 +12,7 @@ const FOLDERS = ["../node/src", "node/lib", "python/flotilla_socketio", "python/
 const SOURCE = /\.(rs|js|py|html)$|init\/templates\/(deploy|install|uninstall)$/;
 
 /** The name of the program, unless it is a noun or a part of a path. */
-const PROGRAM = /(?<![\w/.@-]|program |folder )flotilla (?=[a-z]|--)/g;
+const PROGRAM = /(?<![\w/.@-]|program |folder )flotilla (?!binary\b)(?=[a-z]|--)/g;
 /** In a sentence, a command is its name and its flags, each with the next word. */
 const IN_SENTENCE = /^(token \w+|[a-z]+)?( ?--[a-z-]+( (?!-)[^\s,;|`"')]+)?)*/;
 const PLACEHOLDER = /invalid value '([A-Z_]+|[{$].*)'/;

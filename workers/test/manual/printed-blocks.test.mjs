@@ -14,7 +14,11 @@ const cwd = mkdtempSync(join(tmpdir(), "flotilla-blocks-"));
 after(() => rmSync(cwd, { recursive: true }));
 
 /** The pages whose first block is no addition: a Cargo manifest, or a whole first file. */
-const FIRST_FILES = { "getting-started/rust.md": 2, "reference/configuration.md": 1 };
+const FIRST_FILES = {
+  "getting-started/rust.md": 2,
+  "operations/deploying-with-systemd.md": 1,
+  "reference/configuration.md": 1,
+};
 
 const common = (app) => `apps = ["${app}", "admin"]
 [cluster]
@@ -63,6 +67,16 @@ for (const page of readdirSync(path("../docs"), { recursive: true }).filter((nam
   for (const [, block] of blocks.slice(FIRST_FILES[page] ?? 0))
     test(`${page}: ${block.split("\n", 2).join(" ")}`, () => assertCanBeAdded(block));
 }
+
+test("the settings of the manual setup are complete with the secrets that its page names", () => {
+  const page = readFileSync(path("../docs/operations/deploying-with-systemd.md"), "utf8");
+  writeFileSync(join(cwd, "manual.toml"), /^```toml\n(.*?)^```/ms.exec(page)[1]);
+  const secrets = [...page.matchAll(/^(FLOTILLA_\w+)=<\w+ secret>$/gm)];
+  const env = Object.fromEntries(secrets.map(([, name]) => [name, randomBytes(32).toString("hex")]));
+  const flags = ["settings", "--config", "manual.toml"];
+  const { status, stderr } = spawnSync(FLOTILLA, flags, { cwd, encoding: "utf8", env });
+  assert.equal(status, 0, stderr);
+});
 
 test("the block of a Node.js worker, for a node with and without recovery", () => {
   const options = {
