@@ -38,7 +38,8 @@ const RETRY: Duration = Duration::from_secs(1);
 
 impl Io {
     /// Registers a hook for sockets that ended while no node could run their disconnect handlers:
-    /// their node died, or their client was away and did not recover them.
+    /// their node died, or their client was away and did not recover them. It does not run for other
+    /// sockets, so release a socket's resources both here and in `on_disconnect`.
     ///
     /// Register the hook on every node. It runs on one of them, at least once for each socket. If
     /// that node dies, another node continues, and the hook may run twice for up to 1,024 sockets.
