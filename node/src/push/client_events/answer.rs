@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn invalid_answers_name_their_cause() {
         for (body, cause) in [
-            ("<b>Warning</b>", r#"begins "<b>Warning</b>""#),
+            ("<b>Warning</b>", r#"begins with "<b>Warning</b>""#),
             ("false", "must be empty"),
             ("ERROR", "must be empty"),
             (r#""failed to store it""#, "must be empty"),
