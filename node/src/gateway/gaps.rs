@@ -3,8 +3,9 @@
 //!
 //! A worker reports the calls that it has dropped. But it neither keeps its immediate effects nor
 //! knows their fate: if they are lost, the next worker normally gets their events. That fails in a
-//! long outage, in which a `done` overtakes these effects. So the agent queues a [`Checkpoint`]
-//! behind them, and each node that it can reach watches whether the checkpoint is committed.
+//! long outage, in which a `done` overtakes these effects. So the agent announces a
+//! [`Checkpoint`], and queues it behind them when the outage ends. Each node that it can reach
+//! watches whether the checkpoint is committed.
 
 use std::sync::Arc;
 
@@ -27,7 +28,7 @@ pub(super) fn gap_changes(cluster: &Cluster) -> Vec<Change> {
 
 /// An idempotency key that enters the state only after the earlier changes of a worker's link.
 #[derive(Clone, Copy)]
-pub(super) struct Checkpoint {
+pub(crate) struct Checkpoint {
     pub(super) id: u64,
     /// The worker's node.
     pub(super) owner: Owner,

@@ -227,7 +227,8 @@ describe("a living worker", { concurrency: 2 }, () => {
     const before = peakMiB();
     const many = Array.from({ length: 2000 }, (_, at) => write({ [`k${at}`]: 1 }));
     const large = write({ large: "x".repeat(60_000) });
-    for (const frame of many) worker.send(frame);
+    for (const frame of many.slice(0, 500)) worker.send(frame);
+    worker.send(...many.slice(500).flatMap((frame, at) => [frame, ["join", number, [`r${at}`]]]));
     worker.send(ifSet("k0"), write({}, ["k0"]), large, write({ last: 1 }));
     worker.send(...["k0", "k1999", "last"].map(ifSet));
     await untilValue("last");

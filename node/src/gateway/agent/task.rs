@@ -446,7 +446,7 @@ impl WorkerAgent {
                     link.pending.park_ack(&mut link.waiting, socket, ack);
                 }
                 link.waiting.finish_message(link.outgoing.handled());
-                self.channels.add_checkpoint(link);
+                self.channels.announce_checkpoint(link);
                 self.channels.flush_replies(link);
             }
             (false, true) => {
@@ -454,6 +454,9 @@ impl WorkerAgent {
                 link.waiting = WaitingCalls::default();
             }
             _ => {}
+        }
+        if link.outage.waits_for_quorum() {
+            link.queue_checkpoint();
         }
     }
 
@@ -489,6 +492,7 @@ impl WorkerAgent {
     /// Tells all routers that the worker is gone, until they confirm it or are lost.
     async fn finish(&mut self, mut inputs: AgentInputs, cause: EndCause) {
         self.complete_actions(&mut inputs).await;
+        self.link.queue_checkpoint();
         self.leave_barriers(None);
         self.report_link_end(cause);
         while self.channels.routers.iter().len() > 0

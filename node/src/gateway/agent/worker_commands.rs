@@ -24,6 +24,14 @@ use crate::server::ErrorKind;
 /// How much of an invalid frame a warning quotes.
 const QUOTED_CHARS: usize = 80;
 
+/// Volatile emits and emits with an ack have no guarantee of delivery.
+fn may_be_lost(command: &WorkerCommand) -> bool {
+    let (WorkerCommand::Socket(_, action) | WorkerCommand::Selected(_, action)) = command else {
+        return false;
+    };
+    matches!(action, SocketAction::Emit { flags, request, .. } if flags.volatile || *request != 0)
+}
+
 impl WorkerAgent {
     /// Carries out the incoming frames, up to one that must wait for pending changes.
     pub(super) fn run_incoming(&mut self) {
@@ -84,7 +92,7 @@ impl WorkerAgent {
     /// Sends the replies of the frames that were carried out.
     pub(super) fn flush_message(&mut self) {
         let Self { link, channels, incoming, .. } = self;
-        channels.add_checkpoint(link);
+        channels.announce_checkpoint(link);
         channels.flush_replies(link);
         if link.park_calls() && incoming.frames.is_empty() {
             link.waiting.finish_message(link.outgoing.handled());
@@ -101,9 +109,10 @@ impl WorkerAgent {
     fn run_call(&mut self, frame: WorkerFrame) {
         let is_removal = frame.command.as_ref().is_some_and(WorkerCommand::is_removal);
         let (number, bytes) = (frame.call, frame.bytes());
+        let needs_no_checkpoint = number != 0 || frame.command.as_ref().is_some_and(may_be_lost);
         let last_action = self.link.pending.order.last_with(Mark::Action);
         let admission = self.run_frame(frame);
-        if number == 0 && self.link.pending.order.last_with(Mark::Action) != last_action {
+        if !needs_no_checkpoint && self.link.pending.order.last_with(Mark::Action) != last_action {
             self.link.pending.order.mark(Mark::Unnumbered);
         }
         let is_refused = matches!(admission, Some(Err(ErrorKind::Draining | ErrorKind::QueueFull)));

@@ -7,9 +7,11 @@
 
 use crate::gateway::agent::link::Link;
 use crate::gateway::agent::link::worker_stream::StreamEnd;
+use crate::gateway::gaps::Checkpoint;
 use crate::gateway::placement::hash_of;
 #[cfg(feature = "planted-bugs")]
 use crate::gateway::planted::GatewayBug;
+use crate::raft::Persistence;
 use crate::state::{Caller, CallerLink, CallerUp, Calls, Change, Incarnation};
 
 /// The worker gets `settled` with each tick, and after calls of this size. One frame for each commit
@@ -33,6 +35,8 @@ pub(crate) struct ClientSession {
     pub(crate) follows_restart: bool,
     /// The incarnation of the node that had the worker's last link.
     previous_node: Option<Incarnation>,
+    /// The checkpoint that the nodes already watch, until it is in the queue.
+    pub(crate) checkpoint: Option<Checkpoint>,
 }
 
 impl ClientSession {
@@ -135,6 +139,17 @@ impl Link {
             self.session.told = Some(settled);
             self.session.bytes = 0;
             self.outgoing.queue_frame("settled", format_args!("{settled}"));
+        }
+    }
+
+    /// Called when the outage or the link has ended, so that the checkpoint follows all calls that
+    /// a `done` has overtaken. If the queue refuses it, the next call tries again.
+    pub(crate) fn queue_checkpoint(&mut self) {
+        let Some(checkpoint) = self.session.checkpoint else { return };
+        let persistence = Persistence { passes_fence: true, ..self.as_reply() };
+        let proposals = self.cluster.raft().proposals();
+        if proposals.persist_without_receipt(checkpoint.change(0), persistence).is_ok() {
+            self.session.checkpoint = None;
         }
     }
 

@@ -24,8 +24,6 @@ pub(crate) struct WaitingCalls {
     /// Whether the worker's present message has had a call so far.
     has_new_call: bool,
     ack_bytes: usize,
-    /// See `gateway/gaps.rs`.
-    pub(crate) has_checkpoint: bool,
     /// The rooms of the leaves. `None` stands for a disconnect, which concerns all rooms.
     removals: BTreeSet<(Namespace, Option<ByteString>)>,
 }

@@ -18,7 +18,6 @@ use crate::gateway::protocol::{
 };
 use crate::protocol::engineio::ServerCause;
 use crate::protocol::socketio::Payload;
-use crate::raft::Persistence;
 use crate::server::Agreed;
 use crate::state::{Namespace, Owner, TextPatch};
 
@@ -160,23 +159,20 @@ impl Channels {
     }
 
     /// Without a quorum, lets all nodes watch whether the worker's immediate effects get lost.
-    pub(crate) fn add_checkpoint(&mut self, link: &mut Link) {
+    pub(crate) fn announce_checkpoint(&mut self, link: &mut Link) {
         let is_needed = !link.outage.waits_for_quorum()
             && !link.hello.reconnects
-            && !link.waiting.has_checkpoint
+            && link.session.checkpoint.is_none()
             && link.pending.order.awaits(Mark::Unnumbered);
         let Some(caller) = link.session.link.filter(|_| is_needed) else { return };
         let raft = link.cluster.raft();
         let owner = Owner { node: raft.node_id(), incarnation: link.outage.incarnation() };
         let id = crate::util::random::number();
         let checkpoint = Checkpoint { id, owner, link: caller };
-        let persistence = Persistence { passes_fence: true, ..link.as_reply() };
-        if raft.proposals().persist_without_receipt(checkpoint.change(0), persistence).is_ok() {
-            link.waiting.has_checkpoint = true;
-            link.cluster.spawn(checkpoint.watch(link.cluster.clone()));
-            let frame = format!(r#"["checkpoint",{id},{},{}]"#, caller.process, caller.number);
-            self.routers.iter_mut().for_each(|channel| channel.replies().push_text(&frame));
-        }
+        link.session.checkpoint = Some(checkpoint);
+        link.cluster.spawn(checkpoint.watch(link.cluster.clone()));
+        let frame = format!(r#"["checkpoint",{id},{},{}]"#, caller.process, caller.number);
+        self.routers.iter_mut().for_each(|channel| channel.replies().push_text(&frame));
     }
 
     /// Splits a `done` for `left` frames among the routers that have sent these frames.
