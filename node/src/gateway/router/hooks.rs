@@ -109,6 +109,10 @@ impl Gateway {
                 gateway.serve_namespace(&namespace);
             }
         });
+        let gateway = self.clone();
+        let serve = move |namespace: NamespaceHandle| gateway.serve_namespace(&namespace);
+        // Only this call sets it.
+        let _ = self.parent.0.late_child_hook.set(Arc::new(serve));
         self.serve_namespace(&self.io.of("/"));
     }
 

@@ -320,26 +320,56 @@ impl Io {
         name: &str,
         parent: &Arc<ParentInner>,
     ) -> (Arc<NamespaceInner>, Option<NamespaceGuard>) {
-        let take = |inner: &Arc<NamespaceInner>| (inner.clone(), self.guard_namespace(inner));
-        let asked = AskedDelivery::default();
-        let (inner, guard) = self.make(name, asked, Origin::Dynamic, Some(parent.clone()), take);
-        inner.announced.wait();
-        if parent.checks_each_client() || parent.matches(name) {
+        let (inner, guard) = self.enter_or_create(name, Some(parent.clone()));
+        if inner.origin == Origin::Dynamic || parent.checks_each_client() || parent.matches(name) {
             self.adopt(parent, &inner);
         }
         (inner, guard)
     }
 
+    /// Enters a namespace for a worker's call. A missing namespace becomes a child of `fallback`
+    /// only if no parent of the application can accept its name. If that depends on a function of
+    /// `of_when`, the namespace has no parent until one accepts a client.
+    pub(crate) fn enter_namespace_without_client(
+        &self,
+        name: &str,
+        fallback: &Arc<ParentInner>,
+    ) -> (Arc<NamespaceInner>, Option<NamespaceGuard>) {
+        self.enter_namespace(name).unwrap_or_else(|| {
+            let first = self.possible_parents(name).into_iter().next();
+            let parent = first.unwrap_or_else(|| fallback.clone());
+            self.enter_or_create(name, (!parent.checks_each_client()).then_some(parent))
+        })
+    }
+
+    fn enter_or_create(
+        &self,
+        name: &str,
+        parent: Option<Arc<ParentInner>>,
+    ) -> (Arc<NamespaceInner>, Option<NamespaceGuard>) {
+        let take = |inner: &Arc<NamespaceInner>| (inner.clone(), self.guard_namespace(inner));
+        let asked = AskedDelivery::default();
+        let (inner, guard) = self.make(name, asked, Origin::Dynamic, parent, take);
+        inner.announced.wait();
+        (inner, guard)
+    }
+
+    /// Whether the namespace is removed with its last socket. This can change from true to false
+    /// when the namespace gets a parent, but never back.
+    fn is_removable(&self, namespace: &NamespaceInner) -> bool {
+        let is_stateless =
+            namespace.parent().is_none_or(|it| it.has_stateless_children.load(Ordering::Relaxed));
+        // A declared child would lose its own handlers, middleware and recovery.
+        // With recovery, a namespace knows how far it has delivered. Few have a window of their own.
+        namespace.origin == Origin::Dynamic
+            && (self.0.settings.cleanup_empty_child_namespaces
+                || (is_stateless && namespace.adapter.window_limit() != Some(WindowLimit::Own)))
+    }
+
     /// Returns a guard for one more socket, if the namespace is to be removed with its last
     /// socket. The caller must hold the lock of the namespaces.
     fn guard_namespace(&self, namespace: &Arc<NamespaceInner>) -> Option<NamespaceGuard> {
-        // A declared child would lose its own handlers, middleware and recovery.
-        let parent = namespace.parent().filter(|_| namespace.origin == Origin::Dynamic)?;
-        // With recovery, a namespace knows how far it has delivered. Few have a window of their own.
-        let is_removable = self.0.settings.cleanup_empty_child_namespaces
-            || (parent.has_stateless_children.load(Ordering::Relaxed)
-                && namespace.adapter.window_limit() != Some(WindowLimit::Own));
-        is_removable.then(|| {
+        self.is_removable(namespace).then(|| {
             namespace.guarded_sockets.fetch_add(1, Ordering::AcqRel);
             NamespaceGuard { io: self.clone(), namespace: namespace.clone() }
         })
@@ -357,7 +387,8 @@ impl Io {
             self.0.namespaces.write().expect("nothing panics while it holds the namespaces");
         let name = namespace.name();
         let is_known = namespaces.get(name).is_some_and(|known| Arc::ptr_eq(known, namespace));
-        if is_known && namespace.guarded_sockets.load(Ordering::Acquire) == 0 {
+        let is_unused = namespace.guarded_sockets.load(Ordering::Acquire) == 0;
+        if is_known && is_unused && self.is_removable(namespace) {
             namespaces.remove(name);
             self.cluster().retire(&namespace.adapter);
             if let Some(parent) = namespace.parent() {

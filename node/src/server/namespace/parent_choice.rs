@@ -123,7 +123,8 @@ impl Io {
     /// Warns if no parent has accepted a client of a namespace that may be meant to be public.
     pub(in crate::server) fn warn_if_declared(&self, name: &str) {
         static WARNINGS: WarningLimit = WarningLimit::new();
-        if self.namespace(name).is_some_and(|it| it.parent().is_none()) && WARNINGS.admit(name) {
+        let declared = self.namespace(name).filter(|it| it.origin == Origin::Declared);
+        if declared.is_some_and(|it| it.parent().is_none()) && WARNINGS.admit(name) {
             warn!(
                 namespace = name,
                 "a declared namespace rejects a client that of_when does not accept; call \
@@ -151,7 +152,7 @@ impl Io {
     }
 
     /// The parent that the name alone decides: a matching pattern that follows no function.
-    pub(crate) fn parent_by_name(&self, name: &str) -> Option<Arc<ParentInner>> {
+    pub(super) fn parent_by_name(&self, name: &str) -> Option<Arc<ParentInner>> {
         self.possible_parents(name).into_iter().next().filter(|it| !it.checks_each_client())
     }
 
@@ -163,6 +164,10 @@ impl Io {
     ) -> Vec<Arc<ParentInner>> {
         match namespace.parent() {
             Some(parent) if parent.checks_each_client() => vec![parent.clone()],
+            // A worker's call has created it, so clients are treated as if it did not exist.
+            None if namespace.origin == Origin::Dynamic && !namespace.handlers().is_public => {
+                self.parents().to_vec()
+            }
             None if **namespace.name() != *"/" => self.possible_parents(namespace.name()),
             _ => Vec::new(),
         }

@@ -9,7 +9,7 @@ use bytestring::ByteString;
 use futures_util::future::BoxFuture;
 
 use super::handler_call::{BoxHandler, BoxMiddleware, BoxServerHandler};
-use super::server_object::{Io, IoInner};
+use super::server_object::{Io, IoInner, NewNamespace};
 use super::socket_object::Socket;
 use crate::adapter::{Adapter, DeliveryMode, RecoveryConfig};
 use crate::protocol::socketio::Payload;
@@ -66,7 +66,7 @@ pub(in crate::server) enum Origin {
     /// It does not exist on this node. The handle only addresses its sockets on other nodes.
     Addressed,
     Declared,
-    /// A parent has created it for a client, and may remove it again.
+    /// It was created for a client or for a worker's call, and may be removed again.
     Dynamic,
 }
 
@@ -171,6 +171,9 @@ pub(crate) struct ParentInner {
     mode: Mutex<DeliveryMode>,
     /// Nothing is lost with an empty child, because the application keeps no state in it.
     pub(in crate::server) has_stateless_children: AtomicBool,
+    /// Runs for a namespace that had no parent yet when the hooks for new namespaces saw it, before
+    /// a client can enter it. It must not create or look up namespaces.
+    pub(crate) late_child_hook: OnceLock<NewNamespace>,
     /// The children that exist on this node, by name.
     children: Mutex<HashMap<ByteString, Weak<NamespaceInner>>>,
 }
@@ -184,6 +187,7 @@ impl ParentInner {
             registry: HandlerRegistry::default(),
             mode: Mutex::default(),
             has_stateless_children: AtomicBool::new(false),
+            late_child_hook: OnceLock::new(),
             children: Mutex::default(),
         }
     }
@@ -224,6 +228,11 @@ impl ParentInner {
         // A client that sees the parent must also see its middleware.
         child.parent.get_or_init(|| {
             child.registry.change(|handlers| handlers.inherit(&self.handlers()));
+            if let Some(hook) = self.late_child_hook.get()
+                && child.announced.get().is_some()
+            {
+                hook(NamespaceHandle(child.clone()));
+            }
             children.insert(child.name().clone(), Arc::downgrade(child));
             self.clone()
         });

@@ -116,7 +116,7 @@ type StatesByType = hashbrown::HashMap<TypeId, Arc<dyn Any + Send + Sync>, Fixed
 
 pub(crate) type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 
-pub(in crate::server) type NewNamespace = Arc<dyn Fn(NamespaceHandle) + Send + Sync>;
+pub(crate) type NewNamespace = Arc<dyn Fn(NamespaceHandle) + Send + Sync>;
 
 impl Io {
     pub(in crate::server) fn without_tasks(

@@ -11,6 +11,7 @@ mod pausing;
 mod placement;
 mod raw_worker;
 mod sessions;
+mod tenants;
 
 use flotilla::config::{App, Config, DeliveryMode, NamespaceConfig};
 

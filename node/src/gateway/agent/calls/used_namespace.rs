@@ -26,12 +26,7 @@ impl AsRef<str> for UsedNamespace {
 
 impl Gateway {
     pub(crate) fn use_namespace(&self, name: &str) -> Arc<UsedNamespace> {
-        let existing = self.io.enter_namespace(name);
-        let (namespace, guard) = existing.unwrap_or_else(|| {
-            // A worker's call must not take a child away from a Rust parent and its middleware.
-            let parent = self.io.parent_by_name(name).unwrap_or_else(|| self.parent.0.clone());
-            self.io.enter_child_namespace(name, &parent)
-        });
+        let (namespace, guard) = self.io.enter_namespace_without_client(name, &self.parent.0);
         Arc::new(UsedNamespace { adapter: namespace.adapter.clone(), _guard: guard })
     }
 }
