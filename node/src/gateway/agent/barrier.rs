@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::task::Context;
 
-use super::WorkerAgent;
+use super::calls::incoming::Incoming;
 use super::cores::action_order::{Mark, StepNumber};
 use super::link::Link;
 use super::link::worker_stream::WorkerStream;
@@ -63,48 +63,47 @@ impl BarrierProgress {
         self.passed = number;
         self.registered.pass(number, link.cluster.raft().applied_index());
     }
-}
 
-impl WorkerAgent {
-    /// Advances the barriers. Returns true if the stream has a new mark, and must be polled again.
-    pub(super) fn advance_barriers(
+    /// Returns true if the stream has a new mark, and must be polled again.
+    pub(super) fn advance(
         &mut self,
-        context: &Context<'_>,
+        link: &Link,
+        incoming: &Incoming,
         stream: &mut WorkerStream,
+        context: &Context<'_>,
     ) -> bool {
-        let Self { link, incoming, barriers: Some(barriers), .. } = self else { return false };
-        let newest = barriers.registered.newest_barrier(context);
-        if newest == barriers.passed {
+        let newest = self.registered.newest_barrier(context);
+        if newest == self.passed {
             return false;
         }
+        let proposals = link.cluster.raft().proposals();
         // A call for many sockets and a lost quorum can both last for seconds.
-        if incoming.is_held(link) || link.cluster.raft().proposals().is_fenced() {
-            barriers.pass_without_waiting(link, newest);
+        if incoming.is_held(link) || proposals.is_fenced() {
+            self.pass_without_waiting(link, newest);
             return false;
         }
         // The stream is only read after all earlier frames have been carried out.
-        let has_read = barriers.read < barriers.marked && stream.has_reached_mark();
+        let has_read = self.read < self.marked && stream.has_reached_mark();
         if has_read {
-            barriers.note_read(link.pending.order.last_with(Mark::RoomChange));
+            self.note_read(link.pending.order.last_with(Mark::RoomChange));
         }
-        barriers.pass_committed(link);
-        let needs_mark = barriers.read == barriers.marked && barriers.marked < newest;
+        self.pass_committed(link);
+        if has_read && incoming.is_deferred && !self.committing.is_empty() {
+            proposals.flush();
+        }
+        let needs_mark = self.read == self.marked && self.marked < newest;
         if needs_mark {
-            barriers.marked = newest;
+            self.marked = newest;
             stream.mark_arrived_bytes();
-        }
-        if has_read && !barriers.committing.is_empty() {
-            self.end_deferral();
         }
         needs_mark
     }
 
     /// Called when the link has ended and no change is pending. `next_node` has the worker's new link.
-    pub(super) fn leave_barriers(&mut self, next_node: Option<NodeId>) {
-        let Some(BarrierProgress { registered, .. }) = self.barriers.take() else { return };
+    pub(super) fn finish(self, link: &Link, next_node: Option<NodeId>) {
         if let Some(node) = next_node {
-            registered.note_move(node);
+            self.registered.note_move(node);
         }
-        registered.pass(u64::MAX, self.link.cluster.raft().applied_index());
+        self.registered.pass(u64::MAX, link.cluster.raft().applied_index());
     }
 }

@@ -408,6 +408,17 @@ impl WorkerAgent {
         if is_idle { Poll::Pending } else { Poll::Ready(Ok(())) }
     }
 
+    fn advance_barriers(&mut self, context: &Context<'_>, stream: &mut WorkerStream) -> bool {
+        let Some(barriers) = &mut self.barriers else { return false };
+        barriers.advance(&self.link, &self.incoming, stream, context)
+    }
+
+    pub(super) fn leave_barriers(&mut self, next_node: Option<NodeId>) {
+        if let Some(barriers) = self.barriers.take() {
+            barriers.finish(&self.link, next_node);
+        }
+    }
+
     /// Runs the pending steps that are ready, and the frames that waited for them. Then queues the
     /// answers to `send` that have arrived.
     pub(super) fn finish_steps(&mut self, context: &mut Context<'_>) {

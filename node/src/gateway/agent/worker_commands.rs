@@ -68,7 +68,7 @@ impl WorkerAgent {
     }
 
     /// Proposes the changes that have waited for this message. Its frames may wait for them.
-    pub(super) fn end_deferral(&mut self) {
+    fn end_deferral(&mut self) {
         if std::mem::take(&mut self.incoming.is_deferred) {
             self.link.cluster.raft().proposals().flush();
         }

@@ -121,6 +121,8 @@ mod tests {
         let (near, _) = listener.accept().await.unwrap();
         let socket = socket2::SockRef::from(&near).try_clone().unwrap();
         let mut stream = MeteredStream::new(near, Some(socket));
+        // tokio assumes that a new stream is readable, until a read finds nothing.
+        assert!(stream.read(&mut [0; 4]).now_or_never().is_none());
         io::Write::write_all(&mut worker, b"join").unwrap();
         // The runtime does not poll its sockets meanwhile.
         while stream.bytes_in_socket() == 0 {
