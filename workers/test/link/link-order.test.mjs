@@ -286,8 +286,10 @@ describe("a living worker", { concurrency: 2 }, () => {
   });
 
   test("makes all clients reconnect if its immediate effects are lost with its node while the quorum is lost", async (t) => {
-    const cluster = await startCluster(t, 4, { "cluster.lease": "4s", "raft.propose_timeout": "2s" });
-    const [node, second, third, edge] = cluster.nodes;
+    const settings = { "cluster.lease": "4s", "raft.propose_timeout": "2s" };
+    const cluster = await startCluster(t, 3, settings);
+    const [node, second, third] = cluster.nodes;
+    const edge = await cluster.addNode(settings);
     const worker = await countedWorker(t, cluster, node);
     await untilWorkers(cluster.nodes, 1);
     const client = await connect(t, edge.url);
