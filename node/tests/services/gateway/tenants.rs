@@ -46,6 +46,8 @@ async fn emit_of_a_worker_leaves_a_child_to_its_rust_parent() {
             let accept = async {
                 let socket = worker.allow_namespace().await;
                 worker.send([json!(["accept", socket])]).await;
+                worker.expect(json!(["connected", socket])).await;
+                worker.send([]).await;
             };
             let (client, ()) = tokio::join!(connect(node, "/chat"), accept);
             clients.push(client.unwrap());
