@@ -115,11 +115,7 @@ test("the request and the transport lack only the listed members", async (t) => 
   for (const transports of [["polling"], ["websocket"]]) {
     const [, reference] = await pair(t, official, `http://127.0.0.1:${http.address().port}`, { transports });
     const [client, { request, conn }] = await pair(t, io, cluster.nodes[0].url, { transports });
-    assertListed(
-      "../workers/README",
-      "`socket.request` lacks",
-      missing(membersOf(reference.request), request),
-    );
+    assertListed("../workers/README", "`socket.request` lacks", missing(membersOf(reference.request), request));
     assertListed(
       "../workers/README",
       "transport` lacks",
