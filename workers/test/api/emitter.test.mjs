@@ -73,7 +73,7 @@ test("a hint of the node becomes one warning, also from a batch", async (t) => {
   await emitter.emit("news", "end");
   await until("the last emit", () => seen.includes("end"));
   assert.equal(warnings.length, 1);
-  assert.match(warnings[0], /Emitter: .*"1" does not match 1/);
+  assert.match(warnings[0], /reports a problem with an Emitter call: .*"1" does not match 1/);
 });
 
 const numbers = (count) => Array.from({ length: count }, (_, i) => i + 1);
