@@ -54,9 +54,7 @@ pub fn serve(namespace: &NamespaceHandle) {
         .on("room", async |socket: Socket, args: Parsed<(String, Raw)>, ack: Ack| {
             answer(ack, args.map(|Data((room, data))| send_to(&socket, room, data))).await;
         })
-        .on("dm", async |socket: Socket, args: Parsed<(String, Raw)>, ack: Ack| {
-            answer(ack, args.map(|Data((id, data))| send_to(&socket, id, data))).await;
-        })
+        .on("dm", private_message)
         .on("login", login)
         .on("session", async |socket: Socket, ack: Ack| {
             let session = socket.session();
@@ -84,6 +82,19 @@ pub fn serve(namespace: &NamespaceHandle) {
 
 fn send_to(socket: &Socket, room: String, data: Raw) -> Agreed {
     socket.namespace().to(room).emit_payload(data.into_event("msg"))
+}
+
+/// A message to the sender's own id uses `socket.emit`, which can skip the log. With an ack, it
+/// does not, because the relay's acks confirm that the cluster has committed the event.
+async fn private_message(socket: Socket, args: Parsed<(String, Raw)>, ack: Ack) {
+    let sent = args.map(|Data((id, data))| {
+        if id == socket.id().as_str() && !ack.is_wanted() {
+            socket.emit_payload(data.into_event("msg"))
+        } else {
+            send_to(&socket, id, data)
+        }
+    });
+    answer(ack, sent).await;
 }
 
 async fn login(socket: Socket, name: Parsed<Value>, ack: Ack) {
