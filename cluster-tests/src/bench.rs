@@ -33,7 +33,7 @@ pub struct Plan {
     pub clients: Option<usize>,
     /// Whether all clients start their handshakes in one instant.
     pub connect_at_once: bool,
-    /// Overrides the deliveries a second of `room`, `dm`, `own` and `ack`. Must not be 0.
+    /// Overrides the deliveries a second of `room`, `dm`, `own`, `blend` and `ack`. Must not be 0.
     pub rate: Option<u32>,
     /// How long each scenario is measured.
     pub measured: Duration,

@@ -134,7 +134,7 @@ async fn the_load_generator_finds_nothing_lost_doubled_or_out_of_order() {
         let report: serde_json::Value =
             serde_json::from_slice(&std::fs::read(&figures).unwrap()).unwrap();
         let rows = report["rows"].as_array().unwrap();
-        assert_eq!(rows.len(), 13, "{text}");
+        assert_eq!(rows.len(), 14, "{text}");
         for row in rows.iter().filter(|row| row["scenario"] != "idle") {
             assert!(row["deliveries"].as_u64().unwrap() > 0, "{row}");
             assert!(row["latency_micros"]["p99"].as_u64().unwrap() > 0, "{row}");

@@ -11,7 +11,7 @@ use std::io;
 use super::{Plan, Row};
 
 /// All scenarios, in the order in which they are reported.
-pub const SCENARIOS: [(&str, &str); 13] = [
+pub const SCENARIOS: [(&str, &str); 14] = [
     ("idle", "connections that do nothing: memory each"),
     ("connect", "connect, then close: CPU each"),
     ("echo", "each client emits when its last ack came"),
@@ -23,6 +23,7 @@ pub const SCENARIOS: [(&str, &str); 13] = [
     ("rooms-max", "rooms of 10, one message in flight for each member"),
     ("dm", "1,000 messages a second, to a client at another server"),
     ("own", "1,000 messages a second, each back to its sender"),
+    ("blend", "1,000 messages a second: a third each of own, dm and room"),
     ("ack", "the load of dm, with the latency of other clients' acks"),
     ("join", "each client joins and leaves a room when its last ack came"),
 ];
@@ -43,6 +44,7 @@ pub async fn run(scenario: &str, plan: &Plan) -> io::Result<Row> {
         "rooms-max" => rooms::closed_loop(plan).await,
         "dm" => rooms::direct_messages(plan).await,
         "own" => rooms::own_messages(plan).await,
+        "blend" => rooms::blend(plan).await,
         "ack" => rooms::acks_beside_messages(plan).await,
         unknown => Err(io::Error::other(format!("no scenario is called {unknown:?}"))),
     }

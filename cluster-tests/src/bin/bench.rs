@@ -45,7 +45,7 @@ struct Arguments {
     /// Connects all clients in one instant, instead of 32 at a time.
     #[arg(long)]
     connect_at_once: bool,
-    /// Deliveries a second in room, dm, own and ack, instead of each scenario's own rate.
+    /// Deliveries a second in room, dm, own, blend and ack, instead of each scenario's own rate.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     rate: Option<u32>,
     /// How long each scenario is measured.
@@ -58,7 +58,8 @@ struct Arguments {
     #[arg(long, default_value_t = 32)]
     payload_bytes: usize,
     /// `all`, or any of: idle, connect, echo, bcast, bcast-max, burst, binary, room, rooms-max, dm,
-    /// own, ack, join. `login` needs an application of `make compare`, so `all` leaves it out.
+    /// own, blend, ack, join. `login` needs an application of `make compare`, so `all` leaves it
+    /// out.
     #[arg(long, value_delimiter = ',', default_value = "all", value_name = "NAME,…")]
     scenario: Vec<String>,
     /// Writes the figures to this file, too.

@@ -12,6 +12,9 @@ const ROOM_SIZE: usize = 10;
 const ROOM_DELIVERIES_PER_SECOND: u32 = 10_000;
 const PAIRS: usize = 50;
 const DIRECT_PER_SECOND: u32 = 1000;
+/// The mean over a reply, a private message and a room emit.
+const BLEND_DELIVERIES_PER_EMIT: u32 = (1 + 1 + ROOM_SIZE as u32) / 3;
+const BLEND_DELIVERIES_PER_SECOND: u32 = 4000;
 
 pub(super) async fn paced(plan: &Plan) -> io::Result<Row> {
     let fleet = connect(plan).await?;
@@ -51,6 +54,27 @@ pub(super) async fn own_messages(plan: &Plan) -> io::Result<Row> {
         measure::paced(plan.rate.unwrap_or(DIRECT_PER_SECOND), stop, |turn| {
             let sender = turn % fleet.links.len();
             send_to_client(fleet, sender, sender);
+        })
+        .await;
+    })
+    .await
+}
+
+/// Replies, private messages and room emits take turns.
+pub(super) async fn blend(plan: &Plan) -> io::Result<Row> {
+    let fleet = connect(plan).await?;
+    let deliveries = plan.rate.unwrap_or(BLEND_DELIVERIES_PER_SECOND);
+    let per_second = deliveries.div_ceil(BLEND_DELIVERIES_PER_EMIT);
+    measure::steady("blend", plan, fleet, async |fleet, stop| {
+        let rooms = fleet.links.len() / ROOM_SIZE;
+        measure::paced(per_second, stop, |turn| {
+            // Each kind has its own sender, so that no receiver sees gaps in a sender's numbers.
+            let first = turn / 3 % rooms * ROOM_SIZE;
+            match turn % 3 {
+                0 => send_to_client(fleet, first, first),
+                1 => send_to_client(fleet, first + 1, first + 2),
+                _ => send_to_own_room(fleet, first + 3),
+            }
         })
         .await;
     })
