@@ -96,7 +96,7 @@ use router::{
     EndOrder, Facts, RemoteWorkers, ReturningClients, Router, RouterShell, Signals, WorkerChoice,
 };
 
-pub(crate) use barrier::Barrier;
+pub(crate) use barrier::{Barrier, Passage, UnfinishedCall};
 pub use config::GatewayConfig;
 pub use placement::Placement;
 pub(crate) use report::GatewayReport;

@@ -41,7 +41,7 @@ use serde_json::{Map, Value, json};
 use tracing::warn;
 
 use crate::adapter::{Adapter, DeliveryMode, EmitFlags};
-use crate::gateway::{Barrier, Gateway};
+use crate::gateway::{Barrier, Gateway, Passage, UnfinishedCall};
 use crate::metrics::push_metrics::{CallName, ErrorCode, FILTER_HINTS};
 use crate::raft::Status;
 use crate::server::{Io, room_names};
@@ -176,17 +176,27 @@ pub(super) fn read_emit(
 }
 
 impl Push {
-    /// Lets the call see the joins and leaves that workers have made before it.
-    async fn wait_for_room_changes(&self, barrier: &Barrier, call: &mut Call) {
+    /// Lets the call see the joins and leaves that workers have made before it. Keep the result
+    /// until the call has finished.
+    async fn wait_for_room_changes(
+        &self,
+        barrier: &Barrier,
+        call: &mut Call,
+    ) -> Option<UnfinishedCall> {
         let uses_only_log = match &*call {
-            Call::Token { .. } | Call::ResetPresence => return,
+            Call::Token { .. } | Call::ResetPresence => return None,
             Call::Write(to, write) => !self.skips_log(to, write),
             Call::Batch(writes) => !writes.iter().any(|(to, write)| self.skips_log(to, write)),
             _ => false,
         };
-        let index = barrier.wait().await;
-        if uses_only_log || index == 0 {
-            return;
+        let Passage { index, unfinished } = barrier.wait().await;
+        if uses_only_log {
+            return unfinished;
+        }
+        // Other calls may wait for clients, and must not delay the next rounds meanwhile.
+        drop(unfinished);
+        if index == 0 {
+            return None;
         }
         let targets = call.targets().into_iter().filter_map(|(_, to)| to);
         let mut namespaces: Vec<_> = targets.map(|to| to.namespace.clone()).collect();
@@ -195,6 +205,7 @@ impl Push {
         for namespace in namespaces {
             barrier.wait_until_applied(&namespace, index).await;
         }
+        None
     }
 
     /// `once` is the idempotency key and the digest of the call.

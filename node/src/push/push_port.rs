@@ -248,7 +248,7 @@ impl PushPort {
         let once = idempotency(&head.headers, permissions, name, &body)?;
         let mut call = Call::parse(name, &body)?;
         call.check_events(&self.push.io)?;
-        self.push.wait_for_room_changes(&self.barrier, &mut call).await;
+        let _unfinished = self.push.wait_for_room_changes(&self.barrier, &mut call).await;
         // From here on, `raft.max_queued_bytes` limits the memory of waiting calls.
         drop((body, permit));
         let answer = self.push.run(call, permissions, once).await?;

@@ -11,9 +11,10 @@
 //!    and leaves up to that point (`../agent/barrier.rs`). The worker is not involved, because its
 //!    handler may be blocked on the job.
 //!
-//! `patience.rs` decides when calls stop waiting for a silent node.
+//! `pacing.rs` decides when a round starts, and `patience.rs` when calls stop waiting for a silent node.
 
 mod local_links;
+mod pacing;
 mod patience;
 
 use std::collections::BTreeMap;
@@ -33,15 +34,17 @@ use crate::util::fairness::yield_to_ready;
 use crate::util::limits::WarningLimit;
 use crate::util::lock::Lock as _;
 use local_links::{Passed, Progress, WAIT_FOR_LINKS};
+use pacing::Pacing;
 use patience::{MAX_WAIT, Patience};
 
 pub(super) use local_links::{LocalLinks, RegisteredLink};
+pub(crate) use pacing::UnfinishedCall;
 
 /// How many calls may wait for the next round. Further ones wait for a place in the queue.
 const QUEUED_CALLS: usize = 4096;
 
-/// The next round starts when the previous one has ended, or after this time. So a busy node has few
-/// large rounds, and a distant node does not make a call wait for two round trips.
+/// The next round waits for the end of the previous one, but only for this long. So a distant node
+/// does not make a call wait for two round trips.
 const OVERLAP_AFTER: Duration = Duration::from_millis(5);
 
 /// A request without a response counts as lost after this time, and is sent again.
@@ -53,10 +56,19 @@ const WAIT_STEPS: u32 = 10;
 
 static WARNINGS: WarningLimit = WarningLimit::new();
 
+/// What a call gets when it has passed the barrier.
+#[derive(Default)]
+pub(crate) struct Passage {
+    /// A log index that includes the earlier joins and leaves. This node may not have applied it yet.
+    pub(crate) index: u64,
+    /// A call that only writes to the log keeps this until its commit.
+    pub(crate) unfinished: Option<UnfinishedCall>,
+}
+
 /// The barrier for the calls of one node. That node need not have a gateway itself.
 pub(crate) struct Barrier {
     cluster: Arc<Cluster>,
-    calls: mpsc::Sender<oneshot::Sender<u64>>,
+    calls: mpsc::Sender<oneshot::Sender<Passage>>,
     /// The last index that this node has not applied in time. No call waits until it has.
     missed_index: AtomicU64,
 }
@@ -64,23 +76,26 @@ pub(crate) struct Barrier {
 impl Barrier {
     pub(crate) fn start(cluster: &Arc<Cluster>) -> Self {
         let (calls, waiting) = mpsc::channel(QUEUED_CALLS);
-        let rounds = Arc::new(Rounds { cluster: cluster.clone(), nodes: Mutex::default() });
+        let rounds = Arc::new(Rounds {
+            cluster: cluster.clone(),
+            nodes: Mutex::default(),
+            pacing: Arc::default(),
+        });
         cluster.spawn(rounds.run(waiting));
         Self { cluster: cluster.clone(), calls, missed_index: AtomicU64::new(0) }
     }
 
-    /// Resolves when the joins and leaves that have reached any node are committed. Returns a log
-    /// index that includes them, which this node may not have applied yet.
-    pub(crate) async fn wait(&self) -> u64 {
+    /// Resolves when the joins and leaves that have reached any node are committed.
+    pub(crate) async fn wait(&self) -> Passage {
         let raft = self.cluster.raft();
         // Without a lease, changes must fail and direct emits must continue, both without a delay.
         if !raft.read_state(State::has_workers) || raft.proposals().is_fenced() {
-            return 0;
+            return Passage::default();
         }
-        let (call, index) = oneshot::channel();
+        let (call, passage) = oneshot::channel();
         // Both steps fail only if the node stops.
         let _ = self.calls.send(call).await;
-        index.await.unwrap_or(0)
+        passage.await.unwrap_or_default()
     }
 
     /// For a call that does not go through the log, and so depends on this node's own state.
@@ -99,30 +114,36 @@ impl Barrier {
 struct Rounds {
     cluster: Arc<Cluster>,
     nodes: Mutex<BTreeMap<NodeId, Patience>>,
+    pacing: Arc<Pacing>,
 }
 
 impl Rounds {
-    async fn run(self: Arc<Self>, mut waiting: mpsc::Receiver<oneshot::Sender<u64>>) {
+    async fn run(self: Arc<Self>, mut waiting: mpsc::Receiver<oneshot::Sender<Passage>>) {
+        let mut pause_start = Instant::now();
         while let Some(first) = waiting.recv().await {
+            self.pacing.pause(pause_start).await;
             yield_to_ready().await;
             let others = std::iter::from_fn(|| waiting.try_recv().ok());
             let calls = [first].into_iter().chain(others).take(QUEUED_CALLS).collect();
             let mut round = self.clone().run_round(calls).boxed();
-            if timeout(OVERLAP_AFTER, &mut round).await.is_err() {
+            if timeout(OVERLAP_AFTER, &mut round).await.is_ok() {
+                pause_start = Instant::now();
+            } else {
                 self.cluster.spawn(round);
             }
         }
     }
 
-    async fn run_round(self: Arc<Self>, calls: Vec<oneshot::Sender<u64>>) {
+    async fn run_round(self: Arc<Self>, calls: Vec<oneshot::Sender<Passage>>) {
         let nodes = self.cluster.raft().read_state(State::nodes_with_workers);
         self.nodes.locked().retain(|node, _| nodes.contains(node));
         let first = self.wait_for_all(&nodes).await;
         // A worker may have left one node after the other node had responded.
         let second = self.wait_for_all(&first.moved_to).await;
+        let index = first.index.max(second.index);
         for call in calls {
             // The caller may have closed its connection.
-            let _ = call.send(first.index.max(second.index));
+            let _ = call.send(Passage { index, unfinished: Some(self.pacing.begin_call()) });
         }
     }
 
