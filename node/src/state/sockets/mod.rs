@@ -18,7 +18,7 @@ use super::change::target::GUESTS_PREFIX;
 use super::change::{Namespace, Owner};
 use joined_rooms::JoinedRooms;
 use owner_index::OwnerIndex;
-use rooms::{RoomMembers, RoomRow, RoomTable};
+use rooms::{RoomMembers, RoomRow, RoomTable, is_long_name};
 
 /// The row of one socket. Every node stores the rows of all sockets, so rows must be small. Ids
 /// are stored as bits, and equal values are shared between rows.
@@ -341,11 +341,16 @@ impl SocketRow {
             return true;
         }
         let is_new = |name: &&ByteString| self.joined_name(id, name, namespace).is_none();
-        let new = rooms.iter().filter(is_new).map(|name| name.len());
-        let lengths = self.rooms.iter().map(|name| name.len()).chain(new);
-        let (count, bytes) = lengths.fold((0, 0), |(count, bytes), len| (count + 1, bytes + len));
-        count <= max_rooms(level)
-            && (level < FeatureLevel::TWELFTH || bytes <= MAX_ROOM_NAMES_BYTES)
+        let new: Vec<&ByteString> = rooms.iter().filter(is_new).collect();
+        if self.rooms.len() + new.len() > max_rooms(level) {
+            return false;
+        }
+        // The sum visits all rooms of the socket, so it would make a series of joins quadratic.
+        let needs_sum = level >= FeatureLevel::TWELFTH
+            && (namespace.rooms.has_long_names() || new.iter().any(|name| is_long_name(name)));
+        let lengths = self.rooms.iter().map(|name| name.len());
+        let lengths = lengths.chain(new.iter().map(|name| name.len()));
+        !needs_sum || lengths.sum::<usize>() <= MAX_ROOM_NAMES_BYTES
     }
 
     fn join(&mut self, id: &SocketBits, rooms: &[ByteString], namespace: &mut NamespaceRow) {

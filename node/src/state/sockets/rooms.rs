@@ -16,8 +16,14 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use smallvec::SmallVec;
 
+use super::{MAX_ROOM_NAMES_BYTES, MAX_ROOMS};
 use crate::state::change::id::SocketBits;
 use crate::state::change::{NodeId, Owner};
+
+/// Only a socket with a long name among its rooms can exceed [`MAX_ROOM_NAMES_BYTES`].
+pub(super) fn is_long_name(name: &str) -> bool {
+    name.len() > MAX_ROOM_NAMES_BYTES / MAX_ROOMS
+}
 
 /// The rooms of a namespace that have members. A socket is always in the room named after its own
 /// id, so the table does not store this membership. It stores such a room only if other sockets
@@ -25,6 +31,8 @@ use crate::state::change::{NodeId, Owner};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::state) struct RoomTable {
     rooms: OrdMap<Arc<str>, Arc<RoomRow>>,
+    /// The number of rooms for which [`is_long_name`] is true.
+    long_names: usize,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -35,7 +43,12 @@ pub(in crate::state) struct RoomRow {
 
 impl RoomTable {
     pub(super) fn of(rooms: Vec<(Arc<str>, Arc<RoomRow>)>) -> Self {
-        Self { rooms: rooms.into_iter().collect() }
+        let long_names = rooms.iter().filter(|(name, _)| is_long_name(name)).count();
+        Self { rooms: rooms.into_iter().collect(), long_names }
+    }
+
+    pub(super) fn has_long_names(&self) -> bool {
+        self.long_names > 0
     }
 
     /// Adds a socket to a room. Returns the room's name, which all members share. The socket must
@@ -55,6 +68,7 @@ impl RoomTable {
         let mut room = RoomRow::default();
         room.add(socket, owner.node);
         self.rooms.insert(shared.clone(), Arc::new(room));
+        self.long_names += usize::from(is_long_name(name));
         shared
     }
 
@@ -66,6 +80,7 @@ impl RoomTable {
         room.nodes.remove(owner.node);
         if room.nodes.is_empty() {
             self.rooms.remove(name);
+            self.long_names -= usize::from(is_long_name(name));
         }
     }
 
@@ -253,5 +268,29 @@ impl CountByNode {
 
     fn nodes(&self) -> impl Iterator<Item = NodeId> {
         self.0.iter().map(|(node, _)| *node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_has_long_names_only_while_such_a_room_has_members() {
+        let (mut table, owner) = (RoomTable::default(), Owner { node: 1, incarnation: 1 });
+        let short = "x".repeat(MAX_ROOM_NAMES_BYTES / MAX_ROOMS);
+        let long = format!("{short}x");
+        table.join(&short, [1; 15], owner);
+        assert!(!table.has_long_names());
+        let sockets = [[1; 15], [2; 15]];
+        for socket in sockets {
+            table.join(&long, socket, owner);
+        }
+        assert_eq!(RoomTable::of(table.rooms.clone().into_iter().collect()), table);
+        for socket in &sockets {
+            assert!(table.has_long_names());
+            table.leave(&long, socket, owner);
+        }
+        assert!(!table.has_long_names());
     }
 }
