@@ -31,6 +31,7 @@ pub(super) mod socket_rights;
 pub(super) mod value_rooms;
 pub(super) mod window_packet;
 
+use std::collections::BTreeSet;
 use std::iter;
 use std::sync::Arc;
 
@@ -359,14 +360,17 @@ impl State {
         }
         let Some(row) = self.sockets.get(id) else { return };
         let Some(window) = window_of(&mut self.windows, row, id) else { return };
+        // One change may name a room twice. The address of the shared name identifies the room.
+        let mut seen = BTreeSet::new();
+        let mut is_first = |room: &str| rooms.len() == 1 || seen.insert(room.as_ptr());
         for (nth, (room, before)) in rooms.iter().zip(before).enumerate() {
             let last = window.last_packet_in(room, id);
             let Some(history) = window.history_mut(id) else { return };
             let after = self.sockets.joined_name(id, room);
             match (before, after) {
-                (None, Some(room)) => history.join(room.clone(), position),
+                (None, Some(room)) if is_first(room) => history.join(room.clone(), position),
                 (Some(room), None) => history.leave(room, position, last),
-                (None, None) | (Some(_), Some(_)) => {}
+                (None, _) | (Some(_), Some(_)) => {}
             }
             // This visits all rooms of the socket, and only a leave gives it more to forget.
             if nth == 0 || (before.is_some() && after.is_none()) {

@@ -126,22 +126,16 @@ impl SocketHistory {
         }
     }
 
-    /// Records that the socket joined a room that it was not in. One change may name the room twice.
-    ///
-    /// The names are the shared ones of the rooms' rows, so their addresses are compared. Long names
-    /// that begin alike are slow to compare.
+    /// Records that the socket joined a room that it was not in.
     pub(in crate::state) fn join(&mut self, room: Arc<str>, position: LogPosition) {
-        if !self
-            .intervals
-            .iter()
-            .any(|interval| interval.is_open() && Arc::ptr_eq(&interval.room, &room))
-        {
-            self.intervals.push(RoomInterval::open(room, position));
-        }
+        self.intervals.push(RoomInterval::open(room, position));
     }
 
     /// Records that the socket left a room. Does nothing if it is not there. `last` becomes
     /// [`RoomInterval::last`].
+    ///
+    /// The names are the shared ones of the rooms' rows, so their addresses are compared. Long names
+    /// that begin alike are slow to compare.
     pub(in crate::state) fn leave(
         &mut self,
         room: &Arc<str>,

@@ -99,6 +99,17 @@ impl Log {
 }
 
 #[test]
+fn room_that_is_joined_repeatedly_is_recorded_once() {
+    let mut log = Log::new();
+    log.propose(1, up(1, LARGE_WINDOW, &["a", "a"]));
+    log.propose(1, join(1, &["b", "a", "c", "b"]));
+    log.propose(1, join(1, &["c"]));
+    let history = log.state.history(&socket(1).to_bits()).unwrap();
+    let recorded: Vec<&str> = history.intervals.iter().map(|interval| &*interval.room).collect();
+    assert_eq!(recorded, ["a", "b", "c"]);
+}
+
+#[test]
 fn detached_socket_stays_in_its_rooms_but_is_not_counted() {
     let mut log = Log::new();
     log.propose(1, up(1, LARGE_WINDOW, &["a"]));
