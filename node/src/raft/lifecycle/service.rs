@@ -184,15 +184,22 @@ impl Raft for RaftService {
         let committed = Arc::new(AtomicU64::new(0));
         let noted = committed.clone();
         let shared = Arc::downgrade(&self.shared);
+        let sync_delay = self.shared.sync_delay.clone();
+        let mut is_first = true;
         let requests = requests.inspect(move |request| {
+            // The leader waits for the first reply, which tells it where to go on.
+            let is_awaited = std::mem::take(&mut is_first);
+            sync_delay.allow_up_to(request.leader_commit.filter(|_| !is_awaited));
             shared.upgrade().inspect(|shared| shared.contacts.note_leader_heard());
             noted.store(request.leader_commit.map_or(0, |id| id.index + 1), Ordering::Relaxed);
         });
         let results = append_all(self.consensus().clone(), requests);
         let mut last_sent = None;
+        let sync_delay = self.shared.sync_delay.clone();
         let replies = results.filter_map(move |result| {
-            let may_wait =
-                matches!(result, Ok(Ok(Some(id))) if id.index < committed.load(Ordering::Relaxed));
+            // The replies after a delayed sync have already waited, and are ready together.
+            let may_wait = matches!(result, Ok(Ok(Some(id)))
+                if id.index < committed.load(Ordering::Relaxed) && !sync_delay.has_delayed(id));
             let reply = result.map(|result| new_reply(&result, &mut last_sent));
             std::future::ready(reply.map_err(fatal).transpose().map(|reply| (reply, may_wait)))
         });
@@ -288,6 +295,10 @@ impl Raft for RaftService {
         self.admit(&request)?;
         let request = wire::transfer_from_wire(request.into_inner())?;
         self.shared.resigned_term.store(request.from_leader().leader_id.term, Ordering::Relaxed);
+        // The successor starts its election only after it has stored the leader's entries.
+        if let Some(log) = &self.shared.sync_waiter {
+            log.end_delay();
+        }
         let handled = self.consensus().handle_transfer_leader(request).await.map_err(fatal)?;
         let refusal = handled.err().map_or_else(String::new, |error| error.to_string());
         Ok(Response::new(proto::TransferReply { refusal }))

@@ -34,7 +34,7 @@ use crate::raft::proposals::leader_client::{KnownLeader, LeaderClient};
 use crate::raft::proposals::single_node::SingleNode;
 use crate::raft::storage::Storage;
 use crate::raft::storage::identity::Identity;
-use crate::raft::storage::log::SyncWaiter;
+use crate::raft::storage::log::{SyncDelay, SyncWaiter};
 use crate::state::{FeatureLevel, NodeId, NodeStatus};
 use crate::util::lock::Lock as _;
 
@@ -65,6 +65,7 @@ pub(crate) struct RaftShared {
     pub(crate) log_released: CancellationToken,
     /// Waits until the log is on disk. None if the log is in memory.
     pub(crate) sync_waiter: Option<SyncWaiter>,
+    pub(crate) sync_delay: SyncDelay,
     pub(crate) disk: DiskTimes,
     pub(crate) snapshot_size: SnapshotSize,
     pub(crate) health: OwnHealth,

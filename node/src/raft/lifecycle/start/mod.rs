@@ -120,9 +120,16 @@ async fn build(
     // A node with data first asks the others whether something is wrong with that.
     client_pool.set_takes_part(identity.cluster == 0);
     let batcher = Arc::new(Batcher::new(options.raft.gather_interval));
-    let StartedConsensus { consensus, log_released, sync_waiter, compaction, log_end, disk } =
-        start_consensus(&options, &storage, &identity, client_pool.clone(), &outputs, &view)
-            .await?;
+    let StartedConsensus {
+        consensus,
+        log_released,
+        sync_waiter,
+        sync_delay,
+        compaction,
+        log_end,
+        disk,
+    } = start_consensus(&options, &storage, &identity, client_pool.clone(), &outputs, &view)
+        .await?;
     let (quorum_sender, quorum_watch) = watch::channel(QuorumWatch::default());
     let (leader_sender, known_leader) = watch::channel(KnownLeader::default());
     let proposals = ProposalQueue::new(queue_limits(&options.raft), agreed_level);
@@ -147,6 +154,7 @@ async fn build(
         consensus,
         log_released,
         sync_waiter,
+        sync_delay,
         disk,
         snapshot_size: compaction.snapshot_size.clone(),
         health: OwnHealth::default(),

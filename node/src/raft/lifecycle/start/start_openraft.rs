@@ -20,7 +20,7 @@ use crate::raft::network::raft_connection::ConnectionFactory;
 use crate::raft::storage::Storage;
 use crate::raft::storage::identity::Identity;
 use crate::raft::storage::leftovers::remove_leftovers;
-use crate::raft::storage::log::{LogStore, SyncWaiter};
+use crate::raft::storage::log::{LogStore, SyncDelay, SyncWaiter};
 use crate::raft::storage::log_mark::check_log_mark;
 use crate::raft::storage::snapshot_files::Snapshots;
 
@@ -31,6 +31,7 @@ pub(in crate::raft) struct StartedConsensus {
     pub(in crate::raft) log_released: CancellationToken,
     /// None if the log is in memory.
     pub(in crate::raft) sync_waiter: Option<SyncWaiter>,
+    pub(in crate::raft) sync_delay: SyncDelay,
     pub(in crate::raft) compaction: Compaction,
     /// The index of the last entry in the log or in a snapshot.
     pub(in crate::raft) log_end: u64,
@@ -57,6 +58,7 @@ pub(in crate::raft) async fn start_consensus(
     let config = openraft_config(&options.raft, timeouts)?;
     let log_released = log.released();
     let sync_waiter = log.sync_waiter();
+    let sync_delay = log.sync_delay();
     let snapshots = storage.open_snapshots().map_err(storage_error)?;
     // openraft would fail on a damaged snapshot, too, but not say that it is damaged.
     let newest = snapshots.newest().await.map_err(storage_error)?;
@@ -87,7 +89,15 @@ pub(in crate::raft) async fn start_consensus(
         interval,
         client_pool,
     };
-    Ok(StartedConsensus { consensus, log_released, sync_waiter, compaction, log_end, disk })
+    Ok(StartedConsensus {
+        consensus,
+        log_released,
+        sync_waiter,
+        sync_delay,
+        compaction,
+        log_end,
+        disk,
+    })
 }
 
 /// Checks that the log has not lost entries that it had when this node took a snapshot of them. A

@@ -22,6 +22,7 @@ use tracing::debug;
 
 use super::files::WriteWaiter;
 use super::record::damaged;
+use super::sync_delay::{SyncDelay, after_delay};
 use crate::raft::base::disk_times::DiskTimes;
 use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
 use crate::raft::config::Durability;
@@ -148,6 +149,10 @@ impl DiskLog {
         self.log.locked().disk_times.clone()
     }
 
+    pub(super) fn sync_delay(&self) -> SyncDelay {
+        self.log.locked().sync_delay.clone()
+    }
+
     pub(super) fn damage(&self) -> Option<String> {
         self.log.locked().damage.clone()
     }
@@ -167,7 +172,12 @@ impl DiskLog {
         entries: impl IntoIterator<Item = Entry>,
         callback: IOFlushed<TypeConfig>,
     ) -> io::Result<()> {
-        self.log.locked().append(entries, callback)
+        let begins_delay = self.log.locked().append(entries, callback)?;
+        if begins_delay {
+            let log = self.sync_waiter();
+            after_delay(move || log.end_delay());
+        }
+        Ok(())
     }
 
     pub(super) fn truncate_after(&self, last: Option<LogId>) -> io::Result<()> {

@@ -46,15 +46,24 @@ pub(super) enum WriteWaiter {
     /// A caller that has written a vote, or that only waits for earlier writes.
     Caller(oneshot::Sender<io::Result<()>>),
     Nobody,
+    /// The callbacks of earlier entries whose sync was delayed, and the waiter of this write.
+    AfterDelayed(Vec<IOFlushed<TypeConfig>>, Box<Self>),
 }
 
 impl WriteWaiter {
-    fn notify(self, result: io::Result<()>) {
+    fn notify(self, files: &LogFiles) {
         match self {
-            Self::Entries(callback) => callback.io_completed(result),
+            Self::Entries(callback) => callback.io_completed(files.outcome()),
             // This fails only if the caller has stopped waiting.
-            Self::Caller(sender) => drop(sender.send(result)),
+            Self::Caller(sender) => drop(sender.send(files.outcome())),
             Self::Nobody => {}
+            Self::AfterDelayed(delayed, waiter) => {
+                // The newest callback covers the older ones, so openraft wakes only once.
+                for callback in delayed.into_iter().rev() {
+                    callback.io_completed(files.outcome());
+                }
+                waiter.notify(files);
+            }
         }
     }
 }
@@ -98,13 +107,17 @@ impl LogWriter {
         Ok(Self::Syncing { steps: Some(steps), queued_bytes, thread: Some(thread) })
     }
 
+    pub(super) fn syncs(&self) -> bool {
+        matches!(self, Self::Syncing { .. })
+    }
+
     /// Writes `bytes` and leaves the vector empty. Then tells `waiter`.
     pub(super) fn write(&mut self, bytes: &mut Vec<u8>, waiter: WriteWaiter) -> io::Result<()> {
         match self {
             Self::Inline(files) => {
                 files.write(bytes)?;
                 bytes.clear();
-                waiter.notify(Ok(()));
+                waiter.notify(files);
                 Ok(())
             }
             Self::Syncing { .. } => self.send(WriteStep::Write(std::mem::take(bytes), waiter)),
@@ -182,7 +195,7 @@ fn run_sync_thread(mut files: LogFiles, steps: &Receiver<WriteStep>, queued_byte
         }
         let _ = files.sync().and_then(|()| files.remove(&removed));
         for waiter in waiting {
-            waiter.notify(files.outcome());
+            waiter.notify(&files);
         }
     }
     // If this fails, the next start cuts them.

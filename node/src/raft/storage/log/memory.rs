@@ -9,6 +9,7 @@ use openraft::storage::IOFlushed;
 use tokio_util::task::TaskTracker;
 
 use super::read_limit::{entry_len, take_bytes};
+use super::sync_delay::{SyncDelay, after_delay};
 use crate::raft::base::disk_times::DiskTimes;
 use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
 use crate::util::lock::Lock as _;
@@ -23,6 +24,7 @@ struct MemoryLogState {
     /// Only on a simulated machine.
     disk: Option<SlowDisk>,
     times: DiskTimes,
+    sync_delay: SyncDelay,
 }
 
 /// The content of a log.
@@ -53,6 +55,8 @@ struct SlowDisk {
     synced_count: usize,
     /// Callbacks that wait for the next sync.
     waiting: Vec<IOFlushed<TypeConfig>>,
+    /// Callbacks that wait for a delayed sync.
+    delayed: Vec<IOFlushed<TypeConfig>>,
     syncing: bool,
 }
 
@@ -66,6 +70,7 @@ impl MemoryLog {
             unsynced: Vec::new(),
             synced_count: 0,
             waiting: Vec::new(),
+            delayed: Vec::new(),
             syncing: false,
         };
         Self(Arc::new(Mutex::new(MemoryLogState { disk: Some(disk), ..MemoryLogState::default() })))
@@ -77,9 +82,11 @@ impl MemoryLog {
     pub(crate) fn crash(&self) -> usize {
         let mut inner = self.0.locked();
         inner.times = DiskTimes::default();
+        inner.sync_delay = SyncDelay::default();
         let Some(disk) = &mut inner.disk else { return 0 };
         let lost = std::mem::take(&mut disk.unsynced).len();
         disk.waiting.clear();
+        disk.delayed.clear();
         disk.syncing = false;
         inner.image = disk.synced.clone();
         lost
@@ -133,12 +140,28 @@ impl MemoryLog {
         let written = self.write(LogWrite::Append(entries.into_iter().collect()));
         let mut inner = self.0.locked();
         let sync_time = inner.disk.as_ref().map_or(Duration::ZERO, |disk| disk.sync_time);
+        let is_delayed = !sync_time.is_zero() && inner.sync_delay.try_delay(inner.image.last());
         let Some(disk) = inner.disk.as_mut().filter(|_| !sync_time.is_zero()) else {
             inner.sync_to(written);
             drop(inner);
             return stored.io_completed(Ok(()));
         };
-        disk.waiting.push(stored);
+        disk.delayed.push(stored);
+        let is_first = disk.delayed.len() == 1;
+        drop(inner);
+        if !is_delayed {
+            self.end_delay();
+        } else if is_first {
+            let log = self.clone();
+            after_delay(move || log.end_delay());
+        }
+    }
+
+    /// Starts the sync of all appended entries.
+    fn end_delay(&self) {
+        let mut inner = self.0.locked();
+        let Some(disk) = &mut inner.disk else { return };
+        disk.waiting.append(&mut disk.delayed);
         let was_syncing = std::mem::replace(&mut disk.syncing, true);
         drop(inner);
         if !was_syncing {
@@ -202,6 +225,10 @@ impl MemoryLog {
 
     pub(super) fn disk_times(&self) -> DiskTimes {
         self.0.locked().times.clone()
+    }
+
+    pub(super) fn sync_delay(&self) -> SyncDelay {
+        self.0.locked().sync_delay.clone()
     }
 
     #[cfg(feature = "planted-bugs")]

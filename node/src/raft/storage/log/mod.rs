@@ -7,6 +7,7 @@ mod memory;
 mod open_file;
 pub(in crate::raft) mod read_limit;
 mod record;
+mod sync_delay;
 
 use std::fmt::Debug;
 use std::io;
@@ -28,6 +29,7 @@ pub(crate) use disk::SyncWaiter;
 pub(crate) use disk::{OnDamage, is_lock, lock};
 pub(crate) use gauge::LogGauge;
 pub(crate) use memory::MemoryLog;
+pub(crate) use sync_delay::SyncDelay;
 
 /// The log storage that openraft uses. Clones share one log.
 #[derive(Clone, Debug)]
@@ -78,6 +80,13 @@ impl LogStore {
         match self {
             Self::Disk(log) => log.disk_times(),
             Self::Memory(log) => log.disk_times(),
+        }
+    }
+
+    pub(crate) fn sync_delay(&self) -> SyncDelay {
+        match self {
+            Self::Disk(log) => log.sync_delay(),
+            Self::Memory(log) => log.sync_delay(),
         }
     }
 

@@ -21,7 +21,12 @@ use crate::raft::storage::log::files::{LogFiles, LogWriter, WriteWaiter, path_of
 use crate::raft::storage::log::read_limit::{entry_len, take_bytes};
 use crate::raft::storage::log::record;
 use crate::raft::storage::log::record::{LogState, ReadResult, Record, damaged};
+use crate::raft::storage::log::sync_delay::SyncDelay;
 use crate::util::system;
+
+/// A sync is delayed only while fewer bytes wait for it. A follower that is needed again must
+/// write them before it can confirm the next entry.
+const MAX_DELAYED_BYTES: usize = 256 << 10;
 
 /// How much a log keeps in one file, and in memory.
 #[derive(Clone, Copy, Debug)]
@@ -55,6 +60,9 @@ pub(super) struct OpenLog {
     writer_file: Arc<AtomicU64>,
     /// Records that the writer does not have yet. The field keeps the allocated memory.
     buffer: Vec<u8>,
+    /// The callbacks of the entries that wait in `buffer` for a delayed sync.
+    pub(super) delayed: Vec<IOFlushed<TypeConfig>>,
+    pub(super) sync_delay: SyncDelay,
     /// `state.committed` has changed since the last write. It is written with the next entries.
     /// Losing it is safe: after a restart, the node then waits for the leader's commit index.
     pub(super) committed_changed: bool,
@@ -99,6 +107,8 @@ impl OpenLog {
             open_bytes: 0,
             writer_file: files.open_number(),
             buffer: Vec::new(),
+            delayed: Vec::new(),
+            sync_delay: SyncDelay::default(),
             committed_changed: false,
             disk_times: files.times.clone(),
             damage: None,
@@ -142,11 +152,13 @@ impl OpenLog {
         }
     }
 
+    /// Returns true if a delay begins. The caller must then call [`end_delay`](Self::end_delay)
+    /// later.
     pub(super) fn append(
         &mut self,
         entries: impl IntoIterator<Item = Entry>,
         callback: IOFlushed<TypeConfig>,
-    ) -> io::Result<()> {
+    ) -> io::Result<bool> {
         if std::mem::take(&mut self.committed_changed)
             && let Some(committed) = self.state.committed
         {
@@ -162,20 +174,43 @@ impl OpenLog {
             let Record::Entry(entry) = record else { unreachable!("the record is an entry") };
             self.add(entry, file, at, len)?;
         }
-        self.writer.write(&mut self.buffer, WriteWaiter::Entries(callback))?;
+        if self.writer.syncs()
+            && self.buffer.len() < MAX_DELAYED_BYTES
+            && self.sync_delay.try_delay(self.state.last)
+        {
+            self.delayed.push(callback);
+        } else {
+            self.write(WriteWaiter::Entries(callback))?;
+        }
         self.evict(self.writer_file.load(Ordering::Acquire));
-        Ok(())
+        Ok(self.delayed.len() == 1)
+    }
+
+    /// Starts the sync of the delayed entries, if there are any.
+    pub(super) fn end_delay(&mut self) {
+        if !self.delayed.is_empty() {
+            // This fails only if the log's thread has ended, which the next write reports.
+            let _ = self.write(WriteWaiter::Nobody);
+        }
+    }
+
+    /// Passes the buffer to the writer, including the delayed entries.
+    fn write(&mut self, mut waiter: WriteWaiter) -> io::Result<()> {
+        if !self.delayed.is_empty() {
+            waiter = WriteWaiter::AfterDelayed(std::mem::take(&mut self.delayed), Box::new(waiter));
+        }
+        self.writer.write(&mut self.buffer, waiter)
     }
 
     pub(super) fn save_vote(&mut self, vote: Vote, waiter: WriteWaiter) -> io::Result<()> {
         self.state.vote = Some(vote);
         self.put(&Record::Vote(vote));
-        self.writer.write(&mut self.buffer, waiter)
+        self.write(waiter)
     }
 
     /// Tells `waiter` once all earlier writes are stored.
     pub(super) fn notify_when_synced(&mut self, waiter: WriteWaiter) -> io::Result<()> {
-        self.writer.write(&mut self.buffer, waiter)
+        self.write(waiter)
     }
 
     pub(super) fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
@@ -184,7 +219,7 @@ impl OpenLog {
         }
         self.forget_after(last);
         self.put(&Record::TruncatedAfter(last));
-        self.writer.write(&mut self.buffer, WriteWaiter::Nobody)
+        self.write(WriteWaiter::Nobody)
     }
 
     pub(super) fn purge(&mut self, upto: LogId) -> io::Result<()> {
@@ -195,7 +230,7 @@ impl OpenLog {
         self.put(&Record::PurgedUpto(upto));
         // Only closed files are deleted, and a quiet node would take months to fill this one.
         self.next_file()?;
-        self.writer.write(&mut self.buffer, WriteWaiter::Nobody)?;
+        self.write(WriteWaiter::Nobody)?;
         let open = self.open_number();
         let needed = self.rows.front().map_or(open, |row| row.file);
         let count = self.files.iter().take_while(|number| **number < needed).count();
@@ -215,7 +250,7 @@ impl OpenLog {
             return Ok(());
         }
         self.next_file()?;
-        self.writer.write(&mut self.buffer, WriteWaiter::Nobody)
+        self.write(WriteWaiter::Nobody)
     }
 
     /// Puts a record into the buffer, and returns its size in bytes.
@@ -234,7 +269,7 @@ impl OpenLog {
     }
 
     fn next_file(&mut self) -> io::Result<()> {
-        self.writer.write(&mut self.buffer, WriteWaiter::Nobody)?;
+        self.write(WriteWaiter::Nobody)?;
         let number = self.open_number() + 1;
         self.writer.begin(number)?;
         self.files.push_back(number);
@@ -298,6 +333,12 @@ impl OpenLog {
             self.cached -= 1;
             self.cached_bytes -= entry_len(&entry);
         }
+    }
+}
+
+impl Drop for OpenLog {
+    fn drop(&mut self) {
+        self.end_delay();
     }
 }
 

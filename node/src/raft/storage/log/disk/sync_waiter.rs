@@ -44,6 +44,12 @@ impl SyncWaiter {
         log.locked().close_file()
     }
 
+    /// Starts the sync of the entries whose sync is delayed, if there are any.
+    pub(crate) fn end_delay(&self) {
+        let Some(log) = self.0.upgrade() else { return };
+        log.locked().end_delay();
+    }
+
     /// Resolves once all earlier writes are stored. Returns an error if a write failed, or if the
     /// log is closed.
     pub(crate) async fn wait_synced(&self) -> io::Result<()> {

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+use futures_util::FutureExt as _;
 use openraft::EntryPayload;
 use openraft::type_config::TypeConfigExt;
 use openraft::vote::RaftLeaderId;
@@ -478,5 +479,43 @@ async fn wait_synced_returns_when_all_writes_are_stored() {
         drop(log);
         assert!(released.is_cancelled(), "it does not keep the log open");
         assert!(sync_waiter.wait_synced().await.is_err());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn committed_entries_are_confirmed_only_after_their_delayed_sync() {
+    for cause in ["timer", "uncommitted entry", "large entry", "vote", "waiter", "close"] {
+        let directory = tempfile::tempdir().unwrap();
+        let log = DiskLog::open(directory.path(), Durability::Fsync).unwrap();
+        append(&log, entries(0..1)).await;
+        let file_len = || fs::metadata(path_of(directory.path(), 0)).unwrap().len();
+        let len_before = file_len();
+        log.sync_delay().allow_up_to(Some(id(if cause == "large entry" { 3 } else { 2 })));
+        let mut confirmations = [1, 2].map(|index| {
+            let (signal, written) = TypeConfig::oneshot();
+            log.append([entry(index, 100)], IOFlushed::signal(signal)).unwrap();
+            written
+        });
+        for confirmed in &mut confirmations {
+            assert!(confirmed.now_or_never().is_none(), "{cause}");
+        }
+        assert_eq!(file_len(), len_before, "{cause}");
+        assert_eq!(log.read(1, 3, usize::MAX).unwrap().len(), 2, "{cause}");
+        match cause {
+            "timer" => tokio::time::sleep(Duration::from_secs(1)).await,
+            "uncommitted entry" => log.append([entry(3, 100)], IOFlushed::noop()).unwrap(),
+            "large entry" => log.append([entry(3, 1 << 20)], IOFlushed::noop()).unwrap(),
+            "vote" => log.log.locked().save_vote(Vote::new(2, 1), WriteWaiter::Nobody).unwrap(),
+            "waiter" => log.log.locked().notify_when_synced(WriteWaiter::Nobody).unwrap(),
+            _ => {}
+        }
+        let is_delayed = !log.log.locked().delayed.is_empty();
+        assert_eq!(is_delayed, cause == "close", "{cause}");
+        drop(log);
+        for confirmed in confirmations {
+            confirmed.await.unwrap().unwrap();
+        }
+        let log = DiskLog::open(directory.path(), Durability::Fsync).unwrap();
+        assert_eq!(log.read(1, 3, usize::MAX).unwrap().len(), 2, "{cause}");
     }
 }
