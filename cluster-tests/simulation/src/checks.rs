@@ -88,6 +88,11 @@ pub enum Violation {
     Hoarded {
         machine: usize,
     },
+    /// A crash removed an entry that the machine had confirmed to its leader.
+    ConfirmedUnsynced {
+        machine: usize,
+        index: u64,
+    },
     /// Two replicas differ at the same index.
     Diverged {
         index: u64,
@@ -145,6 +150,9 @@ impl fmt::Display for Violation {
             Self::Lost { label, by } => write!(f, "{label:?} was agreed; client {by} lacks it"),
             Self::Late { label, by } => {
                 write!(f, "{label:?} was acknowledged before client {by} of its node had it")
+            }
+            Self::ConfirmedUnsynced { machine, index } => {
+                write!(f, "n{machine} confirmed entry {index}, and lost it in a crash")
             }
             Self::SecondTask { machine, epoch } => {
                 write!(f, "n{machine} started the single task out of turn, with epoch {epoch}")

@@ -19,7 +19,8 @@ pub enum FaultKind {
     KillLeader,
     /// All processes die at about the same time.
     KillAll,
-    /// A machine stops without closing its connections, and loses its unsynced writes.
+    /// A machine stops without closing its connections, and loses its unsynced writes. Half of
+    /// these faults hit a spare follower or a learner while it delays a sync.
     PowerCut,
     /// A process dies and loses its disk, so the machine comes back as a new node. A cluster of
     /// three tolerates this only once in such a short run. Later faults of this kind act as a
@@ -95,6 +96,7 @@ pub struct Fault {
     /// The machine that the fault hits, or hits first.
     pub machine: usize,
     /// For one-way faults: true drops the machine's outgoing traffic, false its incoming traffic.
+    /// For a power cut: true waits for a machine that delays a sync.
     pub outward: bool,
 }
 

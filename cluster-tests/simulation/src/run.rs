@@ -24,6 +24,9 @@ use super::uplinks::Uplinks;
 /// How long a fault waits for a machine's next parcel.
 const PARCEL_WAIT_MS: u64 = 2_000;
 
+/// How long a power cut waits for a machine that delays a sync.
+const DELAYED_SYNC_WAIT_MS: u64 = 500;
+
 /// How long a cluster may take to form.
 const FORMING_MS: u64 = 20_000;
 
@@ -86,6 +89,8 @@ pub struct Coverage {
     pub states_compared: usize,
     /// Unsynced writes that were lost in crashes.
     pub writes_lost: usize,
+    /// Crashes of a spare follower or a learner while it delayed a sync.
+    pub delayed_syncs_lost: usize,
     /// Checks of a node that had been isolated for longer than a lease.
     pub fences_checked: usize,
     /// Checks that a dead node's sockets were gone.
@@ -109,6 +114,7 @@ impl Coverage {
         }
         self.states_compared += other.states_compared;
         self.writes_lost += other.writes_lost;
+        self.delayed_syncs_lost += other.delayed_syncs_lost;
         self.fences_checked += other.fences_checked;
         self.deaths_checked += other.deaths_checked;
         self.slow_successions += other.slow_successions;
@@ -349,6 +355,9 @@ impl World {
         if fault.kind.means_leader() {
             fault.machine = self.leader().unwrap_or(fault.machine);
         }
+        if fault.kind == FaultKind::PowerCut && fault.outward {
+            fault.machine = self.await_delayed_sync(fault.machine)?;
+        }
         let keepers = if fault.kind.waits_for_parcel() {
             self.await_parcel(fault.machine)?
         } else {
@@ -389,6 +398,22 @@ impl World {
             self.observer.check_available(self.ms, &self.machines);
         }
         Ok(())
+    }
+
+    /// Waits until a machine has delayed a sync for a few ticks, so that an early confirmation could
+    /// have reached the leader. Returns that machine, or `preferred` if there is none.
+    fn await_delayed_sync(&mut self, preferred: usize) -> Result<usize, Broken> {
+        let count = self.machines.len();
+        let until = self.ms + DELAYED_SYNC_WAIT_MS;
+        while self.ms < until {
+            let mut candidates = (preferred..preferred + count).map(|machine| machine % count);
+            let found = candidates.find(|it| self.machines[*it].disk().is_delaying_sync());
+            self.pass(MAX_LATENCY.as_millis() as u64)?;
+            if let Some(machine) = found.filter(|it| self.machines[*it].disk().is_delaying_sync()) {
+                return Ok(machine);
+            }
+        }
+        Ok(preferred)
     }
 
     /// Waits until the machine's next ticket is on its way, and returns the machines that keep the
@@ -447,8 +472,14 @@ impl World {
         if let (true, Some(raft)) = (is_only_fault && self.was_settled, victim.raft()) {
             self.observer.note_death(self.ms, &raft, 2 * self.delay_ms);
         }
+        let confirmed = self.confirmed_by(&victim);
         self.sim.crash(name(machine));
+        self.coverage.delayed_syncs_lost += usize::from(victim.disk().is_delaying_sync());
         self.coverage.writes_lost += victim.disk().crash();
+        let stored = victim.disk().last_index();
+        if let Some(index) = confirmed.filter(|index| Some(*index) > stored) {
+            self.observer.violate(Violation::ConfirmedUnsynced { machine, index });
+        }
         if kind == FaultKind::DiskLoss && !self.lost_disk {
             self.lost_disk = true;
             *victim.disk() = MemoryDisk::slow(SYNC_TIME).with_planted_bug(self.bug);
@@ -459,6 +490,14 @@ impl World {
             self.history.add_at(self.ms, loses.unwrap_or(Event::Ended { client }));
         }
         *victim.raft.lock().expect("nothing panics while it holds it") = Weak::new();
+    }
+
+    /// The index of the last entry that the machine has confirmed to the leader of its term.
+    fn confirmed_by(&self, follower: &Machine) -> Option<u64> {
+        let follower = follower.raft()?;
+        let term = follower.stats().term;
+        let mut rafts = self.machines.iter().filter_map(|machine| machine.raft());
+        rafts.find_map(|raft| raft.confirmed_index(follower.node_id(), term))
     }
 
     fn leader(&self) -> Option<usize> {

@@ -101,6 +101,7 @@ fn gap_in(reports: &[Report]) -> Option<String> {
     let demands = [
         (coverage.states_compared > 10_000, "only few states were compared"),
         (coverage.writes_lost > 0, "no crash came between a write and its sync"),
+        (coverage.delayed_syncs_lost > 0, "no spare follower crashed while it delayed a sync"),
         (coverage.fences_checked > 0, "no node was without its peers for a lease"),
         (coverage.deaths_checked > 0, "no dead node's sockets were looked for"),
         (coverage.tickets > 1_000 && coverage.parcels_hit > 3, "hardly any parcel was made"),
@@ -252,6 +253,13 @@ fn delivery_before_commit_is_found() {
     let shows =
         |v: &Violation| matches!(v, Violation::Undead { .. } | Violation::Disordered { .. });
     assert_is_found("delivery-before-commit", shows);
+}
+
+#[test]
+fn confirmation_before_the_sync_is_found() {
+    let options =
+        ["--bug", "confirmation-before-sync", "--only", "power-cut", "--trouble-seconds", "1"];
+    assert_is_found_with(&options, |v| matches!(v, Violation::ConfirmedUnsynced { .. }));
 }
 
 #[test]

@@ -79,6 +79,7 @@ enum Bug {
     ReplayRepeatsLast,
     OldConnectionStays,
     PledgeReadLate,
+    ConfirmationBeforeSync,
 }
 
 impl From<Bug> for PlantedBug {
@@ -91,6 +92,7 @@ impl From<Bug> for PlantedBug {
             Bug::ReplayRepeatsLast => Self::ReplayRepeatsLast,
             Bug::OldConnectionStays => Self::OldConnectionStays,
             Bug::PledgeReadLate => Self::PledgeReadLate,
+            Bug::ConfirmationBeforeSync => Self::ConfirmationBeforeSync,
         }
     }
 }

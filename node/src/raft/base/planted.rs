@@ -21,6 +21,8 @@ pub enum PlantedBug {
     OldConnectionStays,
     /// A node reads its own pledge after it has asked the peers, not before.
     PledgeReadLate,
+    /// A follower confirms the entries whose sync it delays, before that sync.
+    ConfirmationBeforeSync,
 }
 
 /// The same for parcels (`ParcelSettings::bug`).

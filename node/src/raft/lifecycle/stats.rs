@@ -64,6 +64,15 @@ impl Raft {
         last.unwrap_or(0).max(self.applied_index())
     }
 
+    /// The index of the last entry that `follower` has confirmed to this node in `term`. `None`
+    /// unless this node leads in that term.
+    #[cfg(feature = "planted-bugs")]
+    pub fn confirmed_index(&self, follower: crate::state::NodeId, term: u64) -> Option<u64> {
+        let metrics = self.shared.consensus.metrics().borrow_watched().clone();
+        let confirmed = metrics.replication.as_ref()?.get(&follower).copied().flatten()?;
+        (metrics.current_term == term).then_some(confirmed.index)
+    }
+
     pub fn stats(&self) -> RaftStats {
         let metrics = self.shared.consensus.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();

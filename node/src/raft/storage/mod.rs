@@ -70,11 +70,25 @@ impl MemoryDisk {
     /// bug has no effect.
     #[cfg(feature = "planted-bugs")]
     pub fn with_planted_bug(self, planted: Option<PlantedBug>) -> Self {
+        self.log.plant(Planted(planted));
         Self { planted: Planted(planted), ..self }
     }
 
     pub(crate) fn planted_bug(&self) -> Planted {
         self.planted
+    }
+
+    /// Whether entries that arrived already committed are waiting for their sync.
+    #[cfg(feature = "planted-bugs")]
+    pub fn is_delaying_sync(&self) -> bool {
+        self.log.is_delaying_sync()
+    }
+
+    /// The index of the last entry in the log or in the snapshot.
+    #[cfg(feature = "planted-bugs")]
+    pub fn last_index(&self) -> Option<u64> {
+        let in_snapshot = self.snapshot.locked().as_ref().and_then(|it| it.meta.last_log_id);
+        LogStore::Memory(self.log.clone()).last_index().max(in_snapshot.map(|id| id.index))
     }
 
     /// Simulates a crash of the machine: removes all writes that were not durable, and returns how

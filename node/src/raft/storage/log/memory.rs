@@ -11,6 +11,7 @@ use tokio_util::task::TaskTracker;
 use super::read_limit::{entry_len, take_bytes};
 use super::sync_delay::{SyncDelay, after_delay};
 use crate::raft::base::disk_times::DiskTimes;
+use crate::raft::base::planted::{Planted, PlantedBug};
 use crate::raft::base::types::{Entry, LogId, TypeConfig, Vote};
 use crate::util::lock::Lock as _;
 
@@ -58,6 +59,7 @@ struct SlowDisk {
     /// Callbacks that wait for a delayed sync.
     delayed: Vec<IOFlushed<TypeConfig>>,
     syncing: bool,
+    planted: Planted,
 }
 
 impl MemoryLog {
@@ -72,6 +74,7 @@ impl MemoryLog {
             waiting: Vec::new(),
             delayed: Vec::new(),
             syncing: false,
+            planted: Planted::default(),
         };
         Self(Arc::new(Mutex::new(MemoryLogState { disk: Some(disk), ..MemoryLogState::default() })))
     }
@@ -146,7 +149,12 @@ impl MemoryLog {
             drop(inner);
             return stored.io_completed(Ok(()));
         };
-        disk.delayed.push(stored);
+        if is_delayed && disk.planted.has(PlantedBug::ConfirmationBeforeSync) {
+            stored.io_completed(Ok(()));
+            disk.delayed.push(IOFlushed::noop());
+        } else {
+            disk.delayed.push(stored);
+        }
         let is_first = disk.delayed.len() == 1;
         drop(inner);
         if !is_delayed {
@@ -229,6 +237,18 @@ impl MemoryLog {
 
     pub(super) fn sync_delay(&self) -> SyncDelay {
         self.0.locked().sync_delay.clone()
+    }
+
+    #[cfg(feature = "planted-bugs")]
+    pub(crate) fn plant(&self, planted: Planted) {
+        if let Some(disk) = &mut self.0.locked().disk {
+            disk.planted = planted;
+        }
+    }
+
+    #[cfg(feature = "planted-bugs")]
+    pub(crate) fn is_delaying_sync(&self) -> bool {
+        self.0.locked().disk.as_ref().is_some_and(|disk| !disk.delayed.is_empty())
     }
 
     #[cfg(feature = "planted-bugs")]
