@@ -526,7 +526,7 @@ bench-ends: build $(JS_INSTALLED) $(WORKERS_INSTALLED) ## Measures the effect on
 bench-presence: build $(JS_INSTALLED) ## What presence adds to connects and joins, and what 100,000 members cost the leader.
 	FLOTILLA_BIN=$(CURDIR)/$(FLOTILLA) node $(JS)/presence/benchmark.mjs $(PRESENCE_ARGS)
 
-bench-growth: $(if $(findstring --urls,$(GROWTH_ARGS)),,build) ## What parcels save, and the capacity and steady rates of 3 to 9 nodes. GROWTH_ARGS="--only capacity"
+bench-growth: $(if $(findstring --urls,$(GROWTH_ARGS)),,build) ## What parcels save, and the steady rates of 3 and 9 nodes. GROWTH_ARGS="--only parcels"
 	@! hash npm redis-server 2> /dev/null || $(MAKE) --no-print-directory --silent $(COMPARE_INSTALLED) $(WORKERS_INSTALLED) || true
 	@$(GROWTH)
 

@@ -15,22 +15,22 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from typing import Any
 
-from capacity import FLOTILLA, PEER, has_peer
 from loop_crowd import LoopCrowd, Totals
-from processes import cap, cpu_micros, raise_open_files
-from sites import STREAMS, Nodes, Site, start_flotilla, start_redis_site
+from processes import WORKERS, cap, cpu_micros, raise_open_files
+from sites import STREAMS, Nodes, Site, has_peer, start_flotilla, start_redis_site
 from slow_clock import SlowClock
-from steady import BUSY_GENERATOR, MIX_BYTES, Load, failing_together
 
+FLOTILLA = "Flotilla"
 PLAIN = "Flotilla without recovery"
+PEER = "Node.js with Redis"
 SYSTEMS = {"plain": PLAIN, "redis": PEER, "recovery": FLOTILLA, "streams": STREAMS}
 # These run on Node.js. The loads `ten` and `one` have Rust handlers.
 NODE_LOADS = ("mix", "busy", "all")
-DEFAULT_CAP = 0.05
+MIX_BYTES = 200
 LATENCY_SECONDS = 0.025
 # Each step corrects the number of deliveries in flight, and lasts for this many latencies.
 STEP_LATENCIES, SETTLING_STEPS, MEASURED_STEPS = 5, 6, 8
@@ -40,8 +40,24 @@ FIRST_IN_FLIGHT = {"mix": 800, "busy": 200, "all": 10_000, "ten": 4000, "one": 1
 WARM_UP_DELIVERIES = {"mix": 27_000, "busy": 500, "all": 30_000, "ten": 60_000, "one": 6000}
 # The generators and the kernel need the rest.
 MAX_SHARE_OF_CORES = 0.7
+# A generator that uses more than this share of a core may be the bottleneck.
+BUSY_GENERATOR = 0.8
 
+# A load, and the size of its messages.
+Load = tuple[str, int]
 Row = dict[str, Any]
+
+
+@contextlib.contextmanager
+def failing_together(together: threading.Barrier) -> Iterator[None]:
+    """An error breaks the barrier, which ends this block in the other processes without an error."""
+    try:
+        yield
+    except threading.BrokenBarrierError:
+        pass
+    except BaseException:
+        together.abort()
+        raise
 
 
 def warm_up(crowd: LoopCrowd, load: Load) -> None:
@@ -138,14 +154,15 @@ def measure_start(system: str, loads: list[Load], options: argparse.Namespace) -
     with contextlib.ExitStack() as groups, contextlib.ExitStack() as running:
         clock = SlowClock(running)
 
-        def start(binary: str | None, count: int) -> Site:
+        def start(name: str, binary: str | None, count: int) -> Site:
             if not binary:
                 return start_redis_site(running, system, count, clock.variables)
-            nodes = Nodes(binary, has_workers=loads[0][0] in NODE_LOADS, has_recovery=system != PLAIN)
+            workers = WORKERS if name == system else options.baseline_workers
+            nodes = Nodes(binary, has_workers=loads[0][0] in NODE_LOADS, has_recovery=system != PLAIN, workers=workers)
             return start_flotilla(running, nodes, count, clock.variables)
 
         chosen = programs(system, options).items()
-        sites = [(name, start(binary, count)) for name, binary in chosen for count in options.nodes]
+        sites = [(name, start(name, binary, count)) for name, binary in chosen for count in options.nodes]
         running.callback(kill, [site for _, site in sites])
         with multiprocessing.Manager() as manager, ProcessPoolExecutor(len(sites)) as pool:
             together = manager.Barrier(len(sites) + 1)
@@ -221,7 +238,7 @@ def print_table(table: list[Row], options: argparse.Namespace) -> None:
 
 
 def run(options: argparse.Namespace) -> None:
-    options.nodes, options.cap = sorted(set(options.nodes or [3, 5, 9])), options.cap or DEFAULT_CAP
+    options.nodes = sorted(set(options.nodes or [3, 9]))
     if need := missing_need(options):
         print(f"\nSkipping the steady rates: {need}.")
         if options.only:

@@ -23,10 +23,9 @@ import quiet
 import wide
 from crowd import Cluster
 from nodes import environment, flatten, free_port, init_settings, start_nodes, wait_for_page
-from processes import HERE, OFFICIAL, start_redis, start_synced_redis, started
+from processes import HERE, OFFICIAL, WORKERS, start_redis, start_synced_redis, started
 from summary import BASELINE, FAULTS, RATES, REDIS_PAIRS, RUST_PAIRS, print_summary
 
-WORKERS = HERE.parent.parent / "workers"
 SCENARIOS = (
     "idle,connect,login,echo,echo-wave,echo-200,lone,bcast,bcast-max,burst,binary,"
     "room,room-20k,rooms-max,dm,dm-10k,own,ack,join,quiet"

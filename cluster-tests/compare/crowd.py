@@ -46,7 +46,6 @@ class Load:
 @dataclass
 class Cluster:
     urls: list[str]
-    # Empty for a cluster on other machines.
     pids: list[int]
 
 

@@ -3,7 +3,7 @@
 Three nodes vote. One follower and one learner have clients (of three nodes, both followers), which send bursts.
 The figures are for each emit, less the cost of the idle cluster. They are medians of rounds, in which two clusters
 alternate: one with parcels, and one without them or with another build.
-Then capacity.py compares the sizes, and closed_loop.py or steady.py their steady rates.
+Then closed_loop.py compares the steady rates of the sizes. With --urls, capacity.py loads a running cluster instead.
 """
 
 import argparse
@@ -20,10 +20,9 @@ from pathlib import Path
 
 import capacity
 import closed_loop
-import steady
 from crowd import UPGRADE, frame
 from nodes import PATIENT, Node, start_nodes
-from processes import cpu_micros
+from processes import WORKERS, cpu_micros
 
 SETTINGS = ["apps=relay", *PATIENT]
 LOAD_NAMES = ("mix", "busy", *capacity.LOAD_NAMES)
@@ -222,40 +221,35 @@ def main() -> None:
     parser.add_argument("--bytes", type=numbers, default="200,2000", help="sizes of messages, likewise")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=1)
-    parser.add_argument("--only", choices=("parcels", "capacity", "steady"), help="measures only this table")
-    group = parser.add_argument_group("capacity")
-    group.add_argument("--loads", type=names, default=",".join(LOAD_NAMES), help="default: %(default)s")
-    group.add_argument("--clients", type=int, default=1800, help="in a whole cluster")
+    parser.add_argument("--only", choices=("parcels", "steady"), help="measures only this table")
+    parser.add_argument("--loads", type=names, default=",".join(LOAD_NAMES), help="default: %(default)s")
+    group = parser.add_argument_group("a running cluster")
     group.add_argument("--urls", type=names, help="loads this running cluster instead: http://host:port,…")
+    group.add_argument("--clients", type=int, default=1800, help="in the whole cluster")
+    group = parser.add_argument_group("steady rates", "They need --cgroup and a C compiler.")
     group.add_argument("--cgroup", type=Path, help="caps each server, in a new group below this one")
-    group.add_argument("--cap", type=float, help="the cores of each server. Default: 0.1, and 0.05 in the closed loop")
-    group.add_argument("--capacity-json", type=Path, help="a file for the table")
-    group = parser.add_argument_group(
-        "steady rates", "They need --cgroup and a C compiler, or --urls. They also take --loads and --cap."
-    )
+    group.add_argument("--cap", type=float, default=0.05, help="the cores of each server. Default: %(default)s")
+    group.add_argument("--baseline-workers", type=Path, default=WORKERS, help="the folder workers/ for --baseline")
     group.add_argument("--systems", type=names, default=",".join(closed_loop.SYSTEMS), help="default: %(default)s")
     group.add_argument("--starts", type=int, default=1, help="starts each system this often, and prints ranges")
     group.add_argument("--clients-per-node", type=int, default=600)
-    group.add_argument("--bound-ms", type=float, help="searches for the rate at which 99 %% take at most this long")
     group.add_argument("--steady-json", type=Path, help="a file for the table")
     options = parser.parse_args()
-    if options.clients_per_node < 10 or (options.bound_ms is not None and options.bound_ms <= 0):
-        parser.error("--clients-per-node must be at least 10, and --bound-ms more than 0")
+    if options.clients_per_node < 10:
+        parser.error("--clients-per-node must be at least 10")
     if not set(options.systems) <= set(closed_loop.SYSTEMS):
         parser.error(f"--systems: choose from {', '.join(closed_loop.SYSTEMS)}")
-    if (options.urls or options.bound_ms) and (options.starts != 1 or options.systems != list(closed_loop.SYSTEMS)):
-        parser.error("--starts and --systems need the closed loop; leave out --urls and --bound-ms")
-    if options.only == "steady" and not (options.urls or options.cgroup):
-        parser.error("--only steady needs --cgroup, such as /sys/fs/cgroup/cpu, or --urls")
+    if options.urls and (options.only or options.nodes or options.cgroup):
+        parser.error("--urls loads a running cluster; leave out --only, --nodes and --cgroup")
+    if options.only == "steady" and not options.cgroup:
+        parser.error("--only steady needs --cgroup, such as /sys/fs/cgroup/cpu")
     if not set(options.loads) <= set(LOAD_NAMES):
         parser.error(f"--loads: choose from {', '.join(LOAD_NAMES)}")
-    if options.clients % 10 or options.clients < max(10, len(options.urls or []), *(options.nodes or [])):
+    if options.clients % 10 or options.clients < max(10, len(options.urls or [])):
         parser.error("--clients: expected a multiple of 10, with a client for each node")
     if not all(re.fullmatch(r"http://([\w.-]+|\[[\w:]+])(:\d{1,5})?/?", url) for url in options.urls or []):
         parser.error("--urls: expected http://host:port for each node, without TLS")
-    if options.urls and options.only == "parcels":
-        parser.error("--urls cannot measure parcels; leave out --only")
-    if options.cap is not None and options.cap < 0.05:
+    if options.cap < 0.05:
         parser.error("--cap: a server needs at least 0.05 cores")
     if options.nodes and min(options.nodes) < 3:
         parser.error("--nodes: a cluster needs at least 3 nodes")
@@ -263,12 +257,13 @@ def main() -> None:
         parser.error("--bytes: a message has 1 to 60000 bytes")
     if min(options.rounds, options.starts) < 1 or options.seconds <= 0:
         parser.error("--rounds, --starts and --seconds must be more than 0")
-    if options.only in (None, "parcels") and not options.urls:
-        compare_parcels(options)
-    if options.only in (None, "capacity"):
+    if options.urls:
         capacity.run(options)
+        return
+    if options.only in (None, "parcels"):
+        compare_parcels(options)
     if options.only in (None, "steady"):
-        (steady if options.urls or options.bound_ms else closed_loop).run(options)
+        closed_loop.run(options)
 
 
 if __name__ == "__main__":

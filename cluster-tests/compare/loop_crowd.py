@@ -1,13 +1,20 @@
 """The clients of one cluster in closed_loop.py. They begin an action whenever too few deliveries are in flight."""
 
+import contextlib
+import json
+import random
+import selectors
 import time
 from dataclasses import dataclass
 
-from crowd import PATIENCE_SECONDS, Client, frame
-from schedule import ACTIONS, DELIVERIES, TICK_SECONDS, ScheduledCrowd
+from crowd import PATIENCE_SECONDS, Client, connect, frame
 
-# `busy` is the mix with handlers that compute, and `all` has only broadcasts.
-LOOP_ACTIONS = ACTIONS | {"busy": ACTIONS["mix"], "all": ["all"]}
+TICK_SECONDS = 0.002
+ROOM_SIZE = 10
+MIX = ["one"] * 40 + ["ten"] * 10 + ["ack"] * 20 + ["login"]
+# The actions of each load. `busy` is the mix with handlers that compute.
+ACTIONS = {"mix": MIX, "busy": MIX, "all": ["all"], "ten": ["ten"], "one": ["one"]}
+DELIVERIES = {"one": 1, "ten": ROOM_SIZE, "ack": 1, "login": 1}
 # With a prime step through its list, the actions of a mix alternate, and keep their exact shares.
 STRIDE = 29
 
@@ -23,9 +30,25 @@ class Totals:
     waited_seconds: float = 0
 
 
-class LoopCrowd(ScheduledCrowd):
+class LoopCrowd:
+    """Each client has a room of its own, and shares another with nine random clients."""
+
     def __init__(self, urls: list[str], count: int) -> None:
-        super().__init__(urls, count)
+        self.urls = urls
+        self.random = random.Random(1)
+        self.readable = selectors.DefaultSelector()
+        self.users = [f"user:{number}" for number in range(count)]
+        self.teams = [f"team:{number}" for number in range(count // ROOM_SIZE)]
+        self.clients = connect(urls, self.users, self.readable)
+        members = self.random.sample(self.clients, len(self.teams) * ROOM_SIZE)
+        for number, client in enumerate(members):
+            client.send(f'420["join","{self.teams[number // ROOM_SIZE]}"]')
+        for client in members:
+            client.expect(rb"0\[]")
+        self.senders = connect(urls, ["senders"] * len(urls), self.readable)
+        # The clients that are logging in.
+        self.visitors: set[Client] = set()
+        self.missing = 0
         self.deliveries = DELIVERIES | {"all": len(self.clients) + len(self.senders)}
         self.actions = 0
 
@@ -38,8 +61,25 @@ class LoopCrowd(ScheduledCrowd):
         room = self.random.choice(self.users if action == "one" else self.teams)
         return frame(f'42["{prefix}room","{room}","{text}"]')
 
+    def begin_login(self) -> None:
+        client = Client(self.random.choice(self.urls))
+        self.visitors.add(client)
+        self.readable.register(client.socket, selectors.EVENT_READ, client)
+
+    def continue_login(self, client: Client) -> None:
+        client.unread += client.read()
+        if b'"pingInterval"' in client.unread:
+            client.unread = b""
+            client.send("40/login," + json.dumps({"team": self.random.choice(self.teams)}))
+        elif b'"welcome"' in client.unread:
+            self.visitors.remove(client)
+            self.missing -= 1
+            client.send("41/login,")
+            self.readable.unregister(client.socket)
+            client.socket.close()
+
     def fill(self, load: str, size: int, in_flight: float) -> None:
-        actions = LOOP_ACTIONS[load]
+        actions = ACTIONS[load]
         senders = self.senders if load in ("ten", "one") else self.clients
         bursts: dict[Client, list[bytes]] = {}
         while self.missing < in_flight:
@@ -47,7 +87,7 @@ class LoopCrowd(ScheduledCrowd):
             self.actions += 1
             self.missing += self.deliveries[action]
             if action == "login":
-                self.begin_login(0)
+                self.begin_login()
             else:
                 bursts.setdefault(self.random.choice(senders), []).append(self.event(load, action, size))
         for client, burst in bursts.items():
@@ -85,3 +125,9 @@ class LoopCrowd(ScheduledCrowd):
             if self.missing < 0 or time.monotonic() > deadline:
                 raise RuntimeError(f"{abs(self.missing)} deliveries are {'missing' if self.missing > 0 else 'doubled'}")
             self.read(1)
+
+    def close(self) -> None:
+        """Leaves no socket that the servers would keep for a recovery."""
+        for client in self.clients + self.senders:
+            with client.socket, contextlib.suppress(OSError):
+                client.send("41")

@@ -9,11 +9,11 @@ import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple
 
 from nodes import environment, free_port
 
 HERE = Path(__file__).absolute().parent
+WORKERS = HERE.parent.parent / "workers"
 # A server has no clients while the others are measured. V8 would then collect the hidden classes of its sockets, and
 # drop the compiled code that depends on them.
 STAY_WARM = ("--no-memory-reducer", "--no-flush-bytecode", "--retain-maps-for-n-gc=1000000")
@@ -22,11 +22,6 @@ CAP_PERIOD_MICROS = 20_000
 # Redis would rewrite its log in a child process, whose CPU time `bench` does not see.
 SYNCED_REDIS = ("--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0")
 REDIS_REPLICAS = 2
-
-
-class Thread(NamedTuple):
-    id: int
-    name: str
 
 
 def wait_for(port: int, process: subprocess.Popen[bytes]) -> None:
@@ -101,16 +96,6 @@ def cpu_micros(pid: int) -> float:
     return time.clock_gettime_ns((~pid << 3) | 2) / 1000
 
 
-def thread_micros(pids: list[int]) -> dict[Thread, float]:
-    times = {}
-    for task in (task for pid in pids for task in Path(f"/proc/{pid}/task").iterdir()):
-        # A thread can end meanwhile.
-        with contextlib.suppress(OSError):
-            thread = Thread(int(task.name), (task / "comm").read_text().strip())
-            times[thread] = int((task / "schedstat").read_text().split()[0]) / 1000
-    return times
-
-
 def cap(groups: contextlib.ExitStack, parent: Path, pids: list[int], cores: float) -> None:
     """Limits processes to one share of a core, with cgroup v1 or v2. They must end before `groups` closes."""
     group = parent / f"flotilla-{pids[0]}"
@@ -128,4 +113,4 @@ def cap(groups: contextlib.ExitStack, parent: Path, pids: list[int], cores: floa
         for pid in pids:
             (group / "cgroup.procs").write_text(str(pid))
     except OSError as error:
-        sys.exit(f"--cgroup: {error}. Run this as root, or leave the option out.")
+        sys.exit(f"--cgroup: {error}. Run this as root.")

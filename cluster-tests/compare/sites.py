@@ -3,24 +3,25 @@
 import contextlib
 import json
 import secrets
+import shutil
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from types import MappingProxyType
+from pathlib import Path
 
-from capacity import MAX_VOTERS
 from nodes import PATIENT, environment, flatten, free_port, init_settings, start_nodes, wait_for_page
-from processes import OFFICIAL, start_plain_redis, start_synced_redis, started
+from processes import HERE, OFFICIAL, start_plain_redis, start_synced_redis, started
 
 STREAMS = "Node.js with Redis Streams"
 # The warm-up fills a window of this size.
 WINDOW = "recovery.max_bytes=8 MiB"
-NO_VARIABLES: Mapping[str, str] = MappingProxyType({})
+# As many as `flotilla init` chooses for five or more machines.
+MAX_VOTERS = 5
 
 
 @dataclass
 class Site:
     urls: list[str]
-    # The pids of each machine. Empty for a cluster that was running already.
+    # The pids of each machine.
     machines: list[list[int]]
 
 
@@ -30,7 +31,9 @@ class Nodes:
 
     binary: str
     has_workers: bool
-    has_recovery: bool = True
+    has_recovery: bool
+    # The folder with the worker packages.
+    workers: Path
 
     def settings(self, key: str) -> list[str]:
         written = flatten(init_settings(self.binary, ["--recovery" if self.has_recovery else "--no-recovery"]))
@@ -42,9 +45,11 @@ class Nodes:
         ]
 
 
-def start_flotilla(
-    running: contextlib.ExitStack, kind: Nodes, count: int, variables: Mapping[str, str] = NO_VARIABLES
-) -> Site:
+def has_peer() -> bool:
+    return bool(shutil.which("node") and shutil.which("redis-server")) and (HERE / "node_modules").exists()
+
+
+def start_flotilla(running: contextlib.ExitStack, kind: Nodes, count: int, variables: Mapping[str, str]) -> Site:
     key = secrets.token_hex(16)
     wrapper: Sequence[str] = ["env", *(f"{name}={value}" for name, value in variables.items())]
     voters = MAX_VOTERS if count >= MAX_VOTERS else 3
@@ -52,6 +57,7 @@ def start_flotilla(
     site = Site([node.url for node in nodes], [[node.pid] for node in nodes])
     for node, machine in zip(nodes, site.machines, strict=True) if kind.has_workers else []:
         link = {"FLOTILLA_URL": f"ws://{node.addresses['gateway']}", "FLOTILLA_KEY": key}
+        link["WORKERS"] = str(kind.workers.absolute())
         machine.append(start_official(running, {**variables, **link, "FLOTILLA_HANDOVER": "seamless"})[1])
         wait_for_page(node, "/metrics", "\nflotilla_workers 1")
     return site
@@ -64,9 +70,7 @@ def start_official(running: contextlib.ExitStack, variables: dict[str, str]) -> 
     return f"http://127.0.0.1:{port}", pid
 
 
-def start_redis_site(
-    running: contextlib.ExitStack, system: str, count: int, variables: Mapping[str, str] = NO_VARIABLES
-) -> Site:
+def start_redis_site(running: contextlib.ExitStack, system: str, count: int, variables: Mapping[str, str]) -> Site:
     pids, redis = start_synced_redis(running) if system == STREAMS else start_plain_redis(running)
     servers = [start_official(running, {**variables, **redis}) for _ in range(count)]
     return Site([url for url, _ in servers], [[pid] for pid in pids] + [[pid] for _, pid in servers])

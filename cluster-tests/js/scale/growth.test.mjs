@@ -7,7 +7,7 @@ import { dirname } from "node:path";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
-import { FLOTILLA, startCluster } from "../../../workers/test/lib/cluster.mjs";
+import { startCluster } from "../../../workers/test/lib/cluster.mjs";
 import { threadsNamed } from "../../../workers/test/lib/usage.mjs";
 import { until } from "../lib/until.mjs";
 import { CONSENSUS_THREAD } from "../storms/setups.mjs";
@@ -16,7 +16,7 @@ const GROWTH = fileURLToPath(new URL("../../compare/growth.py", import.meta.url)
 
 /** The benchmark fails if a message is missing or doubled. Its bursts make large log entries. */
 async function benchmark(...flags) {
-  const small = ["--only=capacity", "--clients=100", "--rounds=1", "--bytes=8000"];
+  const small = ["--clients=100", "--rounds=1", "--bytes=8000"];
   return (await promisify(execFile)("python3", [GROWTH, ...small, ...flags])).stdout;
 }
 
@@ -48,39 +48,8 @@ test("six nodes deliver large entries, also after their leader has stopped or cr
   await load();
 });
 
-test("the benchmark compares sizes of clusters", async () => {
-  const output = await benchmark(`--flotilla=${FLOTILLA}`, "--nodes=3,5", "--loads=ack,direct,all");
-  assert.equal(output.match(/^\| Flotilla .*\(1\.00 \/ \d/gm).length, 3);
-});
-
 /** Runs Python in the benchmark's folder. */
 const python = (code, ...args) => promisify(execFile)("python3", ["-c", code, ...args], { cwd: dirname(GROWTH) });
-
-test("a step of the steady rate gets all deliveries, and holds only within its bound", async (t) => {
-  const { nodes } = await startCluster(t, 3, { apps: "relay" });
-  const { stdout } = await python(
-    `import math, sys, schedule
-crowd = schedule.ScheduledCrowd(sys.argv[1:], 30)
-print(crowd.has_logins(), [crowd.run_step("ten", 200, 100, 0.3, bound).holds for bound in (0, math.inf)])`,
-    ...nodes.map(({ url }) => url),
-  );
-  assert.equal(stdout, "False [False, True]\n");
-});
-
-test("the search for the steady rate ends just below the capacity, scaled to one core", async () => {
-  const { stdout } = await python(`import schedule, steady
-class Crowd:
-    urls = "abc"
-    def run_step(self, load, size, rate, *times):
-        return schedule.Step(rate <= capacity, 0)
-for capacity in 200, 900, 5000:
-    print(steady.search(Crowd(), ("mix", 200), 0.1, 1).per_second / (10 * capacity))`);
-  const shares = stdout.trim().split("\n").map(Number);
-  assert.deepEqual(
-    shares.map((share) => share > 0.95 && share <= 1),
-    [true, true, true],
-  );
-});
 
 test("the closed loop counts each delivery of its loads", async (t) => {
   const { nodes } = await startCluster(t, 3, { apps: "relay" });
