@@ -28,7 +28,7 @@ from summary import BASELINE, FAULTS, RATES, REDIS_PAIRS, RUST_PAIRS, print_summ
 
 SCENARIOS = (
     "idle,connect,login,echo,echo-wave,echo-200,lone,bcast,bcast-max,burst,binary,"
-    "room,room-20k,rooms-max,dm,dm-10k,own,ack,join,quiet"
+    "room,room-20k,rooms-max,dm,dm-10k,own,blend,ack,join,quiet"
 )
 CORES = sorted(os.sched_getaffinity(0))
 # The loads that are a scenario of `bench` with further options.
@@ -54,24 +54,8 @@ MAX_WARM_UP_RUNS = 10
 DIRECT = ["--namespace", "/relay-direct", "--direct"]
 FSYNC = "raft.durability=fsync"
 NAMESPACES = ("/", "/login")
-# What docs/reference/performance.md shows besides the headline: the loads of each column.
-MAIN_LOADS = "idle,connect,echo,lone,bcast,bcast-max,burst,binary,room,rooms-max,dm,join"
-PYTHON_LOADS = "echo,bcast-max,dm"
-WORKER_LOADS = "login,room,dm,own,ack"
-MANUAL = {
-    "3 Flotilla, replicated": "dm,join",
-    "3 Flotilla, fsync": MAIN_LOADS,
-    "3 socketioxide, Redis": f"{MAIN_LOADS},own",
-    "3 Node, Redis": f"{MAIN_LOADS},{WORKER_LOADS}",
-    "3 Flotilla, direct": "binary,room,dm,own",
-    "3 Flotilla, fsync, no gathering": "dm",
-    "3 Flotilla, Node workers": "ack",
-    "3 Flotilla, Node workers, direct": WORKER_LOADS,
-    "3 Python, Redis": PYTHON_LOADS,
-    "3 Flotilla, Python workers": PYTHON_LOADS,
-}
 # What `--headline` measures: the loads of each column.
-HEADLINE_LOADS = "login,echo-wave,lone,bcast-max,room,room-20k,dm,dm-10k,own"
+HEADLINE_LOADS = "blend,room,dm,own,login,echo-wave,bcast-max"
 HEADLINE = {
     **{name: HEADLINE_LOADS for pair in REDIS_PAIRS.values() for name in pair},
     **{name: "dm,join" for pair in RUST_PAIRS.values() for name in pair},
@@ -111,7 +95,7 @@ class Contestant:
             self.kept_servers = self.servers(self.kept, options)
             for load in WARM_UP_LOADS:
                 self.measure([*self.kept_servers, *SHORT_START], load, NODE_WARM_UP_SECONDS, options)
-        self.warm_up(self.kept_servers, scenario, NODE_WARM_UP_SECONDS, options)
+        self.warm_up(self.kept_servers, scenario, options.warm_up, options)
         return lambda: self.measure(self.kept_servers, scenario, options.seconds, options)
 
     def stop(self) -> None:
@@ -318,8 +302,10 @@ def compare(contestants: list[Contestant], options: argparse.Namespace) -> None:
     for scenario in (name for name in scenarios if name != "quiet"):
         loads = {c: options.loads.get(c.name.removesuffix(BASELINE), scenario) for c in contestants}
         chosen = [c for c in contestants if scenario in loads[c].split(",") and c.serves(scenario)]
+        if options.baseline_scenario and scenario not in options.baseline_scenario.split(","):
+            chosen = [c for c in chosen if not c.name.endswith(BASELINE)]
         if not chosen and options.scenario:
-            sys.exit(f"no chosen column has the load {scenario}; change --only, or leave out --manual or --headline")
+            sys.exit(f"no chosen column has the load {scenario}; change --only, or leave out --headline")
         if not chosen:
             continue
         for contestant in contestants:
@@ -335,7 +321,7 @@ def compare(contestants: list[Contestant], options: argparse.Namespace) -> None:
         if options.json:
             options.json.write_text(json.dumps(reports))
     print_summary(reports)
-    if "quiet" in scenarios and (options.headline or options.scenario or not options.manual):
+    if "quiet" in scenarios:
         compare_quiet(contestants, options)
 
 
@@ -355,13 +341,6 @@ def compare_quiet(contestants: list[Contestant], options: argparse.Namespace) ->
             sys.exit(f"only these columns have the load quiet: {'; '.join(sorted(names))}")
 
 
-def selected_loads(options: argparse.Namespace) -> dict[str, str]:
-    """The loads of each column with `--manual`, `--headline` or both. Empty without these options."""
-    tables = [table for table, is_chosen in ((MANUAL, options.manual), (HEADLINE, options.headline)) if is_chosen]
-    names = {name for table in tables for name in table}
-    return {name: ",".join(table[name] for table in tables if name in table) for name in names}
-
-
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--bench", default="target/release/bench")
@@ -371,17 +350,18 @@ def main():
     parser.add_argument("--json", type=Path, help="a file for the reports of all rounds")
     parser.add_argument("--socketioxide", default="target/compare/release/compare")
     parser.add_argument("--scenario", help="names, with commas between them")
-    parser.add_argument("--manual", action="store_true", help="only the manual's figures besides --headline")
-    parser.add_argument("--headline", action="store_true", help="only the pairs of the summary, with their main loads")
+    parser.add_argument("--baseline-scenario", help="the loads for the baseline's columns. Default: all")
+    parser.add_argument("--headline", action="store_true", help="only the main loads, or the published rows of --wide")
     parser.add_argument("--wide", nargs="?", const="", metavar="REGEX", help="the wide table, or some of its rows")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3)
+    parser.add_argument("--warm-up", type=float, default=NODE_WARM_UP_SECONDS, help="seconds per warm-up of Node.js")
     parser.add_argument("--only", default="", help="a regular expression for the names of the columns")
     parser.add_argument("--pin", action="store_true", help="servers on one core, the load generator on another")
     options = parser.parse_args()
     if options.wide is not None:
         return wide.print_table(WIDE_PAIRS, options)
-    options.loads = selected_loads(options)
+    options.loads = HEADLINE if options.headline else {}
     contestants = [c for c in CONTESTANTS if re.search(options.only, c.name)]
     contestants = [c for c in contestants if c.name in options.loads or not options.loads]
     contestants = [column for c in contestants for column in (c, c.baseline(options)) if column]

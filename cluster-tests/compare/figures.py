@@ -1,4 +1,4 @@
-"""Writes the speed tables in README.md and the manual, and the workers chart, from results.json."""
+"""Writes the speed tables in README.md and the manual from results.json."""
 
 import argparse
 import json
@@ -8,27 +8,23 @@ import sys
 from pathlib import Path
 from typing import Any
 
-import charts
-from capacity import FLOTILLA, PEER
-from closed_loop import PLAIN, cells
+from closed_loop import PEER, PLAIN, cells
 from processes import HERE
-from sites import STREAMS
 from summary import CPU, FAULTS, REDIS_PAIRS
+from wide import PUBLISHED_INTERFACES, PUBLISHED_ROWS
 
 ROOT = HERE.parent.parent
 RESULTS = HERE / "results.json"
 LOADS = {
     "bcast-max": "Broadcasts to 1,000 clients, saturating the servers",
     "echo-wave": "Events with acks, saturating the servers",
-    "lone": "Events with acks, one at a time",
-    "room": "1,000 emits per second to rooms of ten",
-    "room-20k": "2,000 emits per second to rooms of ten",
+    "own": "1,000 replies per second",
     "dm": "1,000 private messages per second",
-    "dm-10k": "10,000 private messages per second",
+    "room": "1,000 emits per second to rooms of ten",
+    "blend": "1,000 emits per second: a third each of replies, private messages and room emits",
     "login": "100 new connections per second",
-    "own": "1,000 emits per second back to their sender",
 }
-README_LOADS = ("bcast-max", "echo-wave", "dm", "own")
+README_LOADS = ("bcast-max", "echo-wave", "own", "dm", "blend")
 COLUMNS = {
     "3 Node, Redis": "Plain Redis",
     "3 Flotilla, init, no recovery": "Workers without recovery",
@@ -36,11 +32,10 @@ COLUMNS = {
     "3 Flotilla, init": "Workers with recovery",
 }
 GROWTH_LOADS = {
-    "mix": "Mixed load, empty handlers",
-    "busy": "Mixed load, 0.6 ms of CPU time per handler",
-    "all": "Broadcasts to all clients, counted in deliveries",
+    "mix": "Empty handlers",
+    "busy": "0.6 ms of CPU time per handler",
 }
-SYSTEMS = {PLAIN: "Flotilla", PEER: "Plain Redis", FLOTILLA: "Flotilla with recovery", STREAMS: "Redis Streams"}
+SYSTEMS = {PLAIN: "Flotilla", PEER: "Plain Redis"}
 
 Results = dict[str, Any]
 
@@ -68,14 +63,35 @@ def ratio_table(headline: Results) -> str:
         return [f"{columns[ours][CPU] / columns[theirs][CPU]:.1f}" for ours, theirs in REDIS_PAIRS.values()]
 
     headings = ["Load", "Without recovery, relative to plain Redis", "With recovery, relative to Redis Streams"]
-    return table(headings, [[LOADS[load], *ratios(headline[load])] for load in README_LOADS])
+    return table(headings, [[LOADS[load], *ratios(headline[load])] for load in README_LOADS if load in headline])
 
 
 def cost_table(headline: Results) -> str:
     def costs(columns: Results) -> list[str]:
         return [f"{columns[name][CPU]:,g} / {columns[name]['latency_ms']:,g}" for name in COLUMNS]
 
-    return table(["Load", *COLUMNS.values()], [[LOADS[load], *costs(headline[load])] for load in LOADS])
+    return table(
+        ["Load", *COLUMNS.values()], [[LOADS[load], *costs(headline[load])] for load in LOADS if load in headline]
+    )
+
+
+def wide_ratios(sides: Results) -> dict[str, float]:
+    ours, theirs = sides["flotilla"], sides["peer"]
+    return {
+        "cpu": rounded(ours["cpu_micros"] / theirs["cpu_micros"], 2),
+        "latency": rounded(ours["latency_ms"] / theirs["latency_ms"], 2),
+    }
+
+
+def wide_table(wide: Results) -> str:
+    def ratio(figure: float) -> str:
+        return f"{figure:.0f}" if figure >= 10 else f"{figure:.1f}" if figure >= 0.1 else f"{figure:.2f}"
+
+    rows = [
+        [PUBLISHED_ROWS[name], *(f"{ratio(it['cpu'])} / {ratio(it['latency'])}" for it in interfaces.values())]
+        for name, interfaces in wide.items()
+    ]
+    return table(["Operation", *PUBLISHED_INTERFACES.values()], rows)
 
 
 def growth_table(growth: Results) -> str:
@@ -103,17 +119,16 @@ def with_tables(path: Path, *tables: str) -> str:
 
 def files(results: Results) -> dict[Path, str]:
     headline, readme, manual = results["headline"], ROOT / "README.md", ROOT / "docs/reference/performance.md"
-    reports = {LOADS[load]: {name: [row] for name, row in headline[load].items()} for load in LOADS}
     return {
         readme: with_tables(readme, ratio_table(headline)),
-        manual: with_tables(manual, cost_table(headline), growth_table(results["growth"])),
-        ROOT / "docs/images/workers.svg": charts.comparison(reports, charts.COMPARISONS["workers"]),
+        manual: with_tables(manual, cost_table(headline), wide_table(results["wide"]), growth_table(results["growth"])),
     }
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--headline", type=Path, help="first takes the results of compare.py --headline --json")
+    parser.add_argument("--wide", type=Path, help="first takes the results of compare.py --wide --json")
     parser.add_argument("--steady", type=Path, help="first takes the results of growth.py --steady-json")
     parser.add_argument("--check", action="store_true", help="writes nothing, and fails if a file would change")
     options = parser.parse_args()
@@ -122,6 +137,12 @@ def main() -> None:
         if options.headline:
             reports = json.loads(options.headline.read_text())
             results["headline"] = {load: {name: medians(reports[load][name]) for name in COLUMNS} for load in LOADS}
+        if options.wide:
+            rows = json.loads(options.wide.read_text())
+            results["wide"] = {
+                name: {interface: wide_ratios(rows[f"{interface}/{name}"]) for interface in PUBLISHED_INTERFACES}
+                for name in PUBLISHED_ROWS
+            }
         if options.steady:
             results["growth"] = json.loads(options.steady.read_text())
         wanted = files(results)

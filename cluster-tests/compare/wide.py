@@ -23,6 +23,21 @@ STRUCTURES = ("numbers", "nested", "unicode")
 BINARY = ("file-small", "file-large", "attachments")
 NODE_JOB = ["node", str(HERE / "wide_job.mjs")]
 PYTHON_JOB = [str(HERE / ".venv/bin/python"), str(HERE / "wide_job.py")]
+# The columns and rows that docs/reference/performance.md shows.
+PUBLISHED_INTERFACES = {"node": "Node.js", "asyncio": "Python asyncio"}
+PUBLISHED_ROWS = {
+    "ack/small": "An ack of 70 B",
+    "ack/large": "An ack of 380 kB",
+    "own/small": "A reply of 70 B",
+    "one/small": "An emit of 70 B to a client on another server",
+    "room/small": "An emit of 70 B to a room of ten",
+    "room/medium": "An emit of 7 kB to a room of ten",
+    "room/large": "An emit of 380 kB to a room of ten",
+    "room/file-large": "A file of 400 kB to a room of ten",
+    "polling/room/small": "An emit of 70 B to a room of ten, over HTTP long-polling",
+    "join": "A join",
+    "connect": "A new connection",
+}
 
 
 class Side(Protocol):
@@ -33,6 +48,8 @@ class Side(Protocol):
     job_variables: dict[str, str]
 
     def servers(self, running: contextlib.ExitStack, options: argparse.Namespace) -> list[str]: ...
+
+    def baseline(self, options: argparse.Namespace) -> "Side | None": ...
 
 
 class Row(NamedTuple):
@@ -53,7 +70,7 @@ def message_rows(
 
 def common_rows(interface: str) -> Iterator[Row]:
     yield from message_rows(interface, TEXTS)
-    yield from message_rows(interface, ("small",), ("one",))
+    yield from message_rows(interface, ("small",), ("own", "one"))
     yield Row(interface, "join", "join", {})
     yield Row(interface, "connect", "connect", {})
 
@@ -153,19 +170,38 @@ def measure(row: Row, sides: list[Servers], clients: Clients, rounds: int) -> li
     return [Figures(*map(statistics.median, zip(*each, strict=True))) for each in figures]
 
 
+def cells(ours: Figures, peer: Figures, baseline: Figures | None = None) -> list[str]:
+    def ratios(theirs: Figures) -> list[str]:
+        return [f"{own / other:.2f}" for own, other in zip(ours, theirs, strict=True)]
+
+    costs = [f"{it.cpu_micros:.0f} / {it.latency_ms:.2f}" for it in (ours, peer)]
+    return ratios(peer) + costs + (ratios(baseline) if baseline else [])
+
+
 def print_table(pairs: dict[str, tuple[Side, Side]], options: argparse.Namespace) -> None:
     """`pairs` has Flotilla and its peer for each interface."""
     chosen = [row for row in rows() if re.search(options.wide, f"{row.interface}/{row.name}")]
     if not chosen:
         sys.exit("no row matches --wide. The rows are:\n" + "\n".join(f"{it.interface}/{it.name}" for it in rows()))
+    if options.headline:
+        chosen = [row for row in chosen if row.interface in PUBLISHED_INTERFACES and row.name in PUBLISHED_ROWS]
     raise_open_files()
-    print("| Row | CPU ratio | Latency ratio | Flotilla, µs / ms | Peer, µs / ms |\n| --- | --- | --- | --- | --- |")
+    headings = ["Row", "CPU ratio", "Latency ratio", "Flotilla, µs / ms", "Peer, µs / ms"]
+    if options.baseline or options.baseline_workers:
+        headings += ["CPU ratio to the baseline", "Latency ratio to the baseline"]
+    print("|", " | ".join(headings), "|\n|" + " --- |" * len(headings))
+    report = {}
     for interface, group in itertools.groupby(chosen, lambda row: row.interface):
+        flotilla, peer = pairs[interface]
+        named = {"flotilla": flotilla, "peer": peer}
+        if baseline := flotilla.baseline(options):
+            named["baseline"] = baseline
         with contextlib.ExitStack() as running:
-            sides = [start(side, interface == "tls", running, options) for side in pairs[interface]]
+            sides = [start(side, interface == "tls", running, options) for side in named.values()]
             clients = Clients(running)
             for row in group:
-                ours, peer = measure(row, sides, clients, options.rounds)
-                cells = [f"{own / other:.2f}" for own, other in zip(ours, peer, strict=True)]
-                cells += [f"{it.cpu_micros:.0f} / {it.latency_ms:.2f}" for it in (ours, peer)]
-                print(f"| `{interface}/{row.name}` |", " | ".join(cells), "|", flush=True)
+                name, figures = f"{interface}/{row.name}", measure(row, sides, clients, options.rounds)
+                print(f"| `{name}` |", " | ".join(cells(*figures)), "|", flush=True)
+                report[name] = {side: each._asdict() for side, each in zip(named, figures, strict=True)}
+                if options.json:
+                    options.json.write_text(json.dumps(report))

@@ -84,6 +84,14 @@ const LOADS = {
       return message(recipient);
     };
   },
+  async own(options) {
+    const sockets = await members(options, 3, randomUUID());
+    return (turn) => {
+      const socket = sockets[turn % 3];
+      socket.emit("dm", socket.id, PAYLOADS[options.payload]);
+      return message(socket);
+    };
+  },
   async room(options) {
     const room = randomUUID();
     const sockets = await members(options, 10, room);

@@ -1,4 +1,4 @@
-"""Records the profile for profile-guided optimisation. cluster-tests/BENCHMARKS.md has the gain."""
+"""Records the profile for profile-guided optimisation. cluster-tests/BENCHMARKS.md says how to measure the gain."""
 
 import os
 import shutil

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 /// Where a node handles many small packets, this allocator needs a tenth less CPU time than the
-/// system's, for the same memory (docs/reference/performance.md).
+/// system's, for the same memory.
 #[cfg(all(feature = "jemalloc", unix))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

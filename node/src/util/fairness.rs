@@ -7,7 +7,7 @@ use std::task::Poll;
 /// Continues after all tasks of this thread that are ready now have run.
 ///
 /// Callers do this before they write or propose something, because the other tasks often add to
-/// it. Measured without this yield: the load `rooms-max` of `docs/reference/performance.md` costs 1.9 times
+/// it. Measured without this yield: the load `rooms-max` of `make compare` costs 1.9 times
 /// as much CPU, and `bcast-max` 1.1 times as much.
 ///
 /// `tokio::task::yield_now` is not used, because it also checks sockets and timers, which is a

@@ -1,7 +1,7 @@
 // A WebSocket client for the link: opens the connection, answers pings, and closes it.
 //
 // It reuses one buffer for reads and one for writes. With the package `ws` and its streams, the worker needs a fifth
-// more CPU time for the loads `echo-200` and `dm` of docs/reference/performance.md.
+// more CPU time for the loads `echo-200` and `dm` of `make compare`.
 "use strict";
 
 const { createHash, randomBytes } = require("node:crypto");
