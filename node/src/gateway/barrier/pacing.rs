@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 const MANY_CALLS: usize = 8;
 
 /// The longest pause between two rounds. During a slower commit, the next round runs alongside.
-const MAX_PAUSE: Duration = Duration::from_millis(2);
+const MAX_PAUSE: Duration = Duration::from_millis(5);
 
 /// Counts the calls that have passed the barrier and have not finished.
 #[derive(Default)]
