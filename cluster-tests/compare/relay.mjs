@@ -67,7 +67,7 @@ io.of("/login")
   .on("connection", async (socket) => {
     for (const room of [`user:${socket.data.user}`, "team", "lobby"]) await socket.join(room);
     socket.emit("welcome");
-    // In the mix of steady.py, the team is a room of the main namespace.
+    // In the mix of loop_crowd.py, the team is a room of the main namespace.
     const { team } = socket.handshake.auth;
     (team ? io.to(team) : socket.to("team")).emit("online", socket.data.user);
   });
