@@ -36,6 +36,10 @@ pub enum GatewayBug {
     ConnectPrecedesJoins,
     /// An agent passes a barrier before the joins and leaves that it has read are committed.
     BarrierSkipsCommit,
+    /// A local reply does not wait for the earlier calls of its worker, or for the log.
+    RepliesSkipTheirWait,
+    /// A resent call is not marked, so the client's node delivers a local reply again.
+    RepliesRepeatTwice,
 }
 
 thread_local! {

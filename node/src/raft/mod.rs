@@ -188,7 +188,7 @@ impl Raft {
         &self.shared.outputs.history
     }
 
-    /// Tells the history of a packet that a single node has delivered without the log.
+    /// Tells the history of a packet that this node has delivered without the log.
     pub(crate) fn note_unlogged_packet(&self, packet: &crate::state::Packet) {
         self.history().add_unlogged(&self.shared.view, packet, || self.now_ms());
     }

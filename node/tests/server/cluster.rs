@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use flotilla::config::DeliveryMode;
 use flotilla::server::{Ack, AckError, Data, Io, NamespaceHandle, Socket};
+use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 
 use crate::common::client::Client;
@@ -325,4 +326,27 @@ async fn concurrent_session_updates_on_all_nodes_lose_none() {
         assert_eq!(own, (0..EACH).collect::<Vec<_>>(), "each once, in the order of their calls");
     }
     assert_eq!(list.len(), nodes.len() * EACH);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reply_skips_the_log_but_not_the_earlier_emits_of_its_task() {
+    let (nodes, name) = (start_three(application).await, "/replicated");
+    let clients = one_each(&nodes, name).await;
+    for (node, mut client) in nodes.iter().zip(clients) {
+        let namespace = node.io().of(name);
+        let socket = namespace.socket(client.id.parse().unwrap()).unwrap();
+        let reply_without_commit = async {
+            let mut is_done = false;
+            while !is_done {
+                is_done = matches!(socket.emit("msg", "reply").now_or_never(), Some(Ok(())));
+                expect(&mut client, name, &["reply"]).await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, reply_without_commit).await.expect("a local reply");
+        socket.join("own");
+        namespace.to("own").emit("msg", "first");
+        socket.emit("msg", "second");
+        socket.leave("own").await.unwrap();
+        expect(&mut client, name, &["first", "second"]).await;
+    }
 }

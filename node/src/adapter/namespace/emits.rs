@@ -24,6 +24,8 @@
 //!   node is registered. As soon as this process begins to admit a second node, all packets go
 //!   through the log until the process ends.
 //!
+//! In a larger cluster, only a packet for one socket can skip the log: see `local_replies.rs`.
+//!
 //! # Acks of handlers
 //!
 //! Sends the acks of handlers, and tracks the proposed changes that they must follow.
@@ -143,11 +145,17 @@ impl Adapter {
         {
             return self.send_observed(it.target.clone(), packet, finish, persistence);
         }
-        if self.deliver_without_log(&packet) {
+        if self.skip_log(&packet, persistence) {
             Receipt::done_yielding()
         } else {
             self.propose_packet(packet, persistence)
         }
+    }
+
+    /// Delivers a packet now if it can. The agent of a worker chooses its local replies itself.
+    fn skip_log(&self, packet: &Change, persistence: Option<Persistence>) -> bool {
+        self.deliver_without_log(packet)
+            || (persistence.is_none() && self.deliver_handler_reply(packet))
     }
 
     /// Like `send_packet`, and reports the outcome.
@@ -159,7 +167,7 @@ impl Adapter {
         finish: FinishEmit,
         persistence: Option<Persistence>,
     ) -> Receipt {
-        if self.deliver_without_log(&packet) {
+        if self.skip_log(&packet, persistence) {
             finish(EmitOutcome::Committed);
             return Receipt::done_yielding();
         }
@@ -284,6 +292,13 @@ impl Adapter {
         if !is_in_use || !raft.can_skip_log(change) || !self.unhandled.is_none() {
             return false;
         }
+        self.deliver_unlogged(packet);
+        drop(delivery_lock);
+        true
+    }
+
+    /// Delivers a replicated packet that skips the log. All its recipients are on this node.
+    pub(super) fn deliver_unlogged(&self, packet: &Packet) {
         let me = self.node_id();
         let requester = packet.ack.map(|key| Requester { node: me, key });
         if let Some(key) = packet.ack {
@@ -300,9 +315,7 @@ impl Adapter {
             flags: EmitFlags::of_packet(packet),
             requester,
         });
-        raft.note_unlogged_packet(packet);
-        drop(delivery_lock);
-        true
+        self.cluster.raft.note_unlogged_packet(packet);
     }
 }
 

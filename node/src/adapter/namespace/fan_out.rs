@@ -78,6 +78,9 @@ impl Adapter {
     /// it.
     pub(in crate::adapter) fn deliver(&self, outgoing: Outgoing<'_>) -> OutgoingEvents {
         let Outgoing { target, payload, requester, .. } = outgoing;
+        if self.is_repeated_reply(target) {
+            return OutgoingEvents::default();
+        }
         let projected = if requester.is_none() { self.parts(target, payload) } else { None };
         let Some((parts, rest)) = projected else { return self.push_to_sockets(outgoing) };
         let mut events = OutgoingEvents::default();

@@ -4,6 +4,7 @@
 //! - `early_rooms`: lets a worker's join or leave count before its commit.
 //! - `matching_joins`: remembers the joins of many sockets until they are applied.
 //! - `emits`: sends a packet through the log or directly, and queues the ack of a handler behind it.
+//! - `local_replies`: delivers a packet for one socket of this node without the log.
 //! - `direct_routes`: chooses the nodes that get a direct packet.
 //! - `direct_order`: holds changes back until earlier direct packets have arrived.
 //! - `lag_checks`: finds out which end of a link delays direct packets.
@@ -17,6 +18,7 @@ pub(super) mod early_rooms;
 pub(super) mod emits;
 pub(super) mod fan_out;
 mod lag_checks;
+mod local_replies;
 mod matching_joins;
 pub(super) mod probes;
 pub(super) mod sockets;
@@ -51,6 +53,7 @@ use crate::protocol::socketio::codec::Kind;
 use crate::raft::{Receipt, UnhandledBatches};
 use crate::state::{Change, Namespace, NodeId, SocketId, State, Target};
 use crate::util::lock::Lock as _;
+use local_replies::LastReplies;
 use matching_joins::MatchingJoins;
 
 type LastRoomsListener = Box<dyn Fn(SocketId, Vec<ByteString>) + Send + Sync>;
@@ -60,7 +63,7 @@ type LastRoomsListener = Box<dyn Fn(SocketId, Vec<ByteString>) + Send + Sync>;
 /// A thread that needs several locks takes them in this order:
 ///
 /// 1. `group` of the proposal queue, which `ProposalQueue::together` holds
-/// 2. `delivery_lock`
+/// 2. `delivery_lock`, and then `last_replies`
 /// 3. `delivered` of the recovery
 /// 4. `connecting`
 /// 5. `pending_packets`
@@ -106,6 +109,7 @@ pub struct Adapter {
     /// Held by the thread that acts on a committed change or packet, so that these are handled one
     /// after the other. See "Without the log" in [`emits`].
     pub(super) delivery_lock: Mutex<()>,
+    last_replies: Mutex<LastReplies>,
     pub(super) cluster: Arc<Cluster>,
 }
 
@@ -143,6 +147,7 @@ impl Adapter {
             inbound,
             unhandled,
             delivery_lock: Mutex::default(),
+            last_replies: Mutex::default(),
             cluster,
         })
     }

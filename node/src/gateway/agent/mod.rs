@@ -42,6 +42,7 @@ use crate::util::lock::Lock as _;
 use barrier::BarrierProgress;
 use calls::data_with_rooms::DataWithRooms;
 use calls::execute::{CallHistory, Execution};
+use calls::held_replies::HeldReplies;
 use calls::incoming::Incoming;
 use cores::link_phase::LinkStep;
 use cores::open_requests::TaskResponse;
@@ -65,6 +66,7 @@ struct WorkerAgent {
     channels: Channels,
     requests: Requests,
     incoming: Incoming,
+    held: HeldReplies,
     listing: WorkerListing,
     history: CallHistory,
     data: DataWithRooms,
@@ -83,6 +85,7 @@ impl WorkerAgent {
             requests: Requests::new(responses),
             channels: Channels::default(),
             incoming: Incoming::default(),
+            held: HeldReplies::default(),
             listing: WorkerListing::default(),
             history: CallHistory::default(),
             data: DataWithRooms::default(),
@@ -157,6 +160,11 @@ impl WorkerAgent {
         // Answers that came before these frames go first. No waker is needed, because the task
         // polls again before it sleeps.
         self.finish_steps(&mut Context::from_waker(Waker::noop()));
+        // A socket that is connected when it arrives may have had another worker.
+        self.history.must_log_next_emit |= batch.updates.windows(2).any(|pair| {
+            matches!(pair, [AgentUpdate::Socket { socket, .. }, AgentUpdate::Connected(connected)]
+                if socket == connected)
+        });
         self.link.sockets.report_last_rooms(&batch.updates, &mut self.link.outgoing);
         self.link.sockets.admit(&mut batch, |name| {
             let namespace = self.link.gateway.use_namespace(name);

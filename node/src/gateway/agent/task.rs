@@ -138,6 +138,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
     }
     agent.incoming.check_sliced_call(&agent.link);
     let served = agent.serve(&mut stream, &mut inputs).await;
+    agent.log_held_replies();
     let has_left = agent.link.phase.is(LinkStep::Releasing);
     let moving = match served {
         Ok(()) => agent.end_old_link(&mut stream, &mut inputs).await,
@@ -367,6 +368,10 @@ impl WorkerAgent {
         has_capacity: bool,
     ) -> Poll<Result<(), StreamEnd>> {
         self.finish_steps(context);
+        if self.release_replies(context) {
+            // The replies may have added steps, which must be polled.
+            return Poll::Ready(Ok(()));
+        }
         if self.link.session.is_due() {
             self.link.settle_calls();
         }
@@ -392,8 +397,7 @@ impl WorkerAgent {
         {
             let WorkerMessage { text, attachments, .. } = message?;
             let frames = parse_message(&text, attachments).ok_or(StreamEnd::Malformed)?;
-            self.incoming.frames.extend(frames);
-            self.run_incoming();
+            self.handle_message(frames.collect(), context);
             return Poll::Ready(Ok(()));
         }
         if self.advance_barriers(context, stream) {
@@ -477,6 +481,7 @@ impl WorkerAgent {
             bytes
         };
         self.incoming.frames.is_empty()
+            && !self.held.is_full()
             && self.link.phase.may_act()
             && self.open_steps() < MAX_PENDING_CHANGES
             && self.link.pending.parked_steps() < MAX_PARKED_STEPS

@@ -1,5 +1,7 @@
 //! Passes each frame of a worker to the part that carries it out, and finishes the pending steps.
 
+use std::task::{Context, Poll};
+
 use super::WorkerAgent;
 use super::calls::data_with_rooms::write_named_data;
 use super::calls::entry::Admission;
@@ -33,6 +35,49 @@ fn may_be_lost(command: &WorkerCommand) -> bool {
 }
 
 impl WorkerAgent {
+    /// Carries out a message of the worker, or holds it if it has only local replies.
+    pub(super) fn handle_message(&mut self, frames: Vec<WorkerFrame>, context: &mut Context<'_>) {
+        match self.held.hold(&self.link, self.channels.routers.own_slot(), frames) {
+            Some(frames) => {
+                self.incoming.frames.extend(frames);
+                self.run_incoming();
+            }
+            None => _ = self.release_replies(context),
+        }
+    }
+
+    /// Carries out the held messages whose turn has come. Returns whether there were any.
+    pub(super) fn release_replies(&mut self, context: &mut Context<'_>) -> bool {
+        let own_slot = self.channels.routers.own_slot();
+        let mut has_released = false;
+        while self.incoming.frames.is_empty() {
+            // A deferred join waits for this message, so that both share a log entry.
+            let must_log = self.incoming.is_deferred
+                || self.incoming.is_held(&self.link)
+                || self.history.must_log_next_emit;
+            let Poll::Ready(released) =
+                self.held.poll_next(&self.link, own_slot, must_log, context)
+            else {
+                break;
+            };
+            self.incoming.frames.extend(released.frames);
+            self.history.is_replying = released.skips_log;
+            self.run_incoming();
+            self.history.is_replying = false;
+            has_released = true;
+        }
+        has_released
+    }
+
+    /// Called at the end of the link, so that no message that was read gets lost.
+    pub(super) fn log_held_replies(&mut self) {
+        let frames = self.held.take_all();
+        if !frames.is_empty() {
+            self.incoming.frames.extend(frames);
+            self.run_incoming();
+        }
+    }
+
     /// Carries out the incoming frames, up to one that must wait for pending changes.
     pub(super) fn run_incoming(&mut self) {
         if !self.has_ready_frame() {

@@ -1,8 +1,8 @@
 //! Passes a barrier to the agents of this node, and responds when all of them have passed it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::task::Context;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::adapter::{Cluster, NodeCall};
 use crate::state::NodeId;
+use crate::util::lock::Lock as _;
 
 /// The request is `None` for a new barrier, or the number from [`Progress::Waiting`].
 pub(super) const WAIT_FOR_LINKS: NodeCall<Option<u64>, Progress> =
@@ -45,6 +46,8 @@ pub(super) struct Passed {
 pub(crate) struct LocalLinks {
     /// The number of the newest barrier.
     requested: AtomicU64,
+    /// When the newest barrier has begun.
+    requested_at: Mutex<Option<Instant>>,
     table: watch::Sender<Table>,
 }
 
@@ -99,7 +102,12 @@ impl LocalLinks {
         Progress::Passed(Passed { index: table.index, moved_to })
     }
 
+    pub(crate) fn has_barrier_within(&self, period: Duration) -> bool {
+        self.requested_at.locked().is_some_and(|at| at.elapsed() < period)
+    }
+
     fn begin_barrier(&self) -> u64 {
+        *self.requested_at.locked() = Some(Instant::now());
         let number = self.requested.fetch_add(1, Ordering::SeqCst) + 1;
         self.table.borrow().links.values().for_each(|link| link.agent.wake());
         number

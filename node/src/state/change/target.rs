@@ -34,6 +34,10 @@ const OF_WORKER: &str = "flotilla:of-worker:";
 /// [volatile packet that keeps its order](Target::is_volatile).
 const VOLATILE: &str = "flotilla:volatile";
 
+/// As the last element of `except`, this prefix and two numbers mark the packet of a
+/// [resent call](Target::resent_call). Otherwise the name counts as an empty room.
+const RESENT: &str = "flotilla:resent:";
+
 /// With a socket's id after it, this names the room of the other sockets that have joined that id.
 pub(crate) const GUESTS_PREFIX: &str = "flotilla:room:";
 
@@ -82,6 +86,18 @@ impl Target {
         self.except.last().is_some_and(|last| last == VOLATILE)
     }
 
+    /// Must be the last change of the target.
+    pub(crate) fn mark_resent(&mut self, process: u64, call: u64) {
+        self.except.push(format!("{RESENT}{process}:{call}").into());
+    }
+
+    /// The worker's process and the sequence number of a resent emit that may have been a local
+    /// reply.
+    pub(crate) fn resent_call(&self) -> Option<(u64, u64)> {
+        let (process, call) = self.except.last()?.strip_prefix(RESENT)?.split_once(':')?;
+        Some((process.parse().ok()?, call.parse().ok()?))
+    }
+
     /// Whether a client that recovers its socket can get a packet with this target.
     pub(crate) fn is_replayed(&self) -> bool {
         !self.is_volatile() && self.worker().is_none()
@@ -95,7 +111,9 @@ impl Target {
     /// Leaves out the members of these rooms. Ignores the reserved names that mark a target, such
     /// as [by id](Self::by_id), because clients may choose the names.
     pub(crate) fn exclude(&mut self, rooms: impl IntoIterator<Item = ByteString>) {
-        self.except.extend(rooms.into_iter().filter(|room| !is_marker(room) && room != VOLATILE));
+        let is_reserved =
+            |room: &str| is_marker(room) || room == VOLATILE || room.starts_with(RESENT);
+        self.except.extend(rooms.into_iter().filter(|room| !is_reserved(room)));
     }
 
     /// The rooms whose members the target leaves out.

@@ -17,9 +17,12 @@ use super::used_namespace::UsedNamespace;
 use crate::gateway::agent::cores::action_order::Mark;
 use crate::gateway::agent::cores::volatile_order::VolatileOrder;
 use crate::gateway::agent::link::Link;
+use crate::gateway::agent::link::worker_stream::StreamEnd;
 use crate::gateway::agent::routers::channels::Channels;
 use crate::gateway::agent::warnings::{Refused, code};
 use crate::gateway::gaps::gap_changes;
+#[cfg(feature = "planted-bugs")]
+use crate::gateway::planted::GatewayBug;
 use crate::gateway::protocol::{
     Selection, SocketAction, SocketNumber, WorkerCommand, WorkerFrame, name_for_worker,
 };
@@ -43,6 +46,11 @@ pub(crate) struct CallHistory {
     last_hint: Option<Instant>,
     /// Whether the worker was told of resent calls that had no effect.
     has_skipped_calls: bool,
+    /// Set while the agent carries out a message whose replies skip the log.
+    pub(crate) is_replying: bool,
+    /// A socket of the worker may have earlier packets that are no calls of this link, such as those
+    /// of its previous worker. The next emit in the log follows them, and local replies follow it.
+    pub(crate) must_log_next_emit: bool,
 }
 
 /// Carries out one call. Each method returns the queue's answer to the call's change.
@@ -171,6 +179,9 @@ impl Execution<'_> {
         action: SocketAction,
         text: ByteString,
     ) -> Admission {
+        // The router proposes the change itself if the socket has connected meanwhile.
+        self.history.must_log_next_emit |=
+            self.link.sockets.get(number).is_some_and(|socket| socket.phase().is_accepted());
         let frame = WorkerFrame::new(text, WorkerCommand::Socket(number, action));
         self.channels.pass_on(self.link, number.0, frame);
         None
@@ -333,6 +344,7 @@ impl Execution<'_> {
         let (link, adapter) = (&*self.link, &namespace.adapter);
         order::route(call_of(action), |fact| match (fact, to) {
             (Fact::DirectNamespace, _) => namespace.is_direct(),
+            (Fact::RepliesReleased, _) => self.history.is_replying,
             (Fact::NoQuorum, _) => !link.outage.waits_for_quorum(),
             (Fact::ChangePending, _) => link.pending.order.awaits(Mark::BeforeDirect),
             (Fact::PacketPending, Recipients::Socket(number, _)) => {
@@ -390,6 +402,21 @@ impl Execution<'_> {
                 link.warn_of_action(Refused::Frame, ErrorKind::NoQuorum);
                 return self.skip(request, false);
             }
+            SocketAction::Emit { event, flags, request: 0, .. } if route == Route::LocalReply => {
+                let (target, call) = (to.into_target(), self.persistence.call);
+                if !adapter.deliver_worker_reply(target, event, flags, link.session.link?, call) {
+                    link.end = Some(StreamEnd::Replaced);
+                }
+                return None;
+            }
+            SocketAction::Emit { event, flags, request, timeout, .. }
+                if route == Route::LocalReply =>
+            {
+                let answers = adapter.deliver_worker_reply_with_ack(to.into_target(), event, flags);
+                let open = AckRequest { request, answers, timeout, namespace, target: kind };
+                link.pending.push(None, PendingStep::AckRequest(Box::new(open)));
+                return None;
+            }
             SocketAction::Emit { event, mut flags, request, timeout, .. } => {
                 let (mut target, is_volatile) = (to.into_target(), route == Route::LogVolatile);
                 if route == Route::Direct {
@@ -403,6 +430,9 @@ impl Execution<'_> {
                     channels.flush_replies_to_log(link);
                     let step = link.pending.order.last() + 1;
                     link.pending.order.note_packet(&target.rooms, step);
+                }
+                if may_repeat_reply(link, &namespace, &target, self.persistence.call) {
+                    target.mark_resent(link.process, self.persistence.call);
                 }
                 let volatile_bytes = is_volatile.then(|| {
                     flags.volatile = false;
@@ -423,6 +453,7 @@ impl Execution<'_> {
                     (receipt, PendingStep::AckRequest(Box::new(open)))
                 };
                 let admission = receipt.admission();
+                self.history.must_log_next_emit &= admission != Some(Ok(()));
                 channels.track_action(link, receipt.into(), step, Some(adapter.name()));
                 if let Some(bytes) = volatile_bytes {
                     self.history.volatile.note_logged(&link.pending.order, bytes, Instant::now());
@@ -503,4 +534,15 @@ impl Execution<'_> {
         }
         admission
     }
+}
+
+/// Whether an emit is resent, and an earlier link may have delivered it as a local reply.
+fn may_repeat_reply(link: &Link, namespace: &UsedNamespace, target: &Target, call: u64) -> bool {
+    #[cfg(feature = "planted-bugs")]
+    if GatewayBug::RepliesRepeatTwice.is_planted() {
+        return false;
+    }
+    (1..=link.hello.calls.sent).contains(&call)
+        && namespace.adapter.recovery().is_none()
+        && target.rooms.first().is_some_and(|room| room.parse::<SocketId>().is_ok())
 }

@@ -1,4 +1,4 @@
-//! Decides whether a worker's call waits, goes through the log, goes direct or fails.
+//! Decides whether a worker's call waits, goes through the log, skips it or fails.
 //!
 //! This is a core without I/O. It asks for each fact only when the decision depends on it, because
 //! some facts take a lock. The table in the test shows every case.
@@ -26,6 +26,8 @@ pub(crate) enum Fact {
     OwnSocket,
     /// Any earlier step of the worker is pending.
     StepPending,
+    /// The call's message has only local replies, and has waited: see `held_replies.rs`.
+    RepliesReleased,
     /// An earlier change is pending that can affect who gets a direct packet.
     ChangePending,
     /// An earlier packet for one of the same clients is not committed yet.
@@ -56,6 +58,8 @@ pub(crate) enum Route {
     LogOwnRooms {
         holds_replies: bool,
     },
+    /// Straight to the outbox of a client at this node. The call keeps its sequence number.
+    LocalReply,
     Direct,
     /// The packet only counts as dropped.
     Drop,
@@ -87,7 +91,7 @@ pub(crate) fn route(call: Call, mut holds: impl FnMut(Fact) -> bool) -> Route {
         Call::Emit(flags) => {
             let is_direct = flags.direct || holds(Fact::DirectNamespace);
             if !is_direct && !flags.volatile {
-                return Route::Log;
+                return if holds(Fact::RepliesReleased) { Route::LocalReply } else { Route::Log };
             }
             let would_overtake = !is_direct
                 && !holds(Fact::NoQuorum)
@@ -127,6 +131,7 @@ mod tests {
     const TABLE: &[(Call, &[Fact], Option<Route>)] = &[
         (EMIT, &[], Some(Log)),
         (EMIT, &[OwnSocket, ChangePending, PacketPending, LongMessage], Some(Log)),
+        (EMIT, &[OwnSocket, RepliesReleased], Some(LocalReply)),
         (EMIT, &[NoQuorum, RemovalWaits], Some(Log)),
         (EMIT, &[NoQuorum, SlicedCallPending], WAITS),
         (EMIT, &[DirectNamespace, PacketPending], Some(Direct)),

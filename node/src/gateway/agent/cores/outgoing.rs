@@ -143,6 +143,20 @@ impl Outgoing {
         self.handled() + self.unhandled() as u64
     }
 
+    /// Whether the next `done` for `count` frames concerns no other router than this one.
+    pub(crate) fn is_done_only_for(&self, slot: RouterSlot, mut count: usize) -> bool {
+        for (origin, frames) in &self.origins {
+            if count == 0 {
+                break;
+            }
+            if origin.is_some_and(|origin| origin != slot) {
+                return false;
+            }
+            count = count.saturating_sub(*frames);
+        }
+        true
+    }
+
     pub(crate) fn has_frames_of(&self, slot: RouterSlot) -> bool {
         self.origins.iter().any(|(origin, _)| *origin == Some(slot))
     }
