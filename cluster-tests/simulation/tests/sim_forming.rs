@@ -218,6 +218,8 @@ fn bugs_in_draining_moving_refusing_and_repeating_are_found() {
         ("calls-repeat-twice", "twice or out of order"),
         ("connect-precedes-joins", "connected before its join"),
         ("barrier-skips-commit", "the old members of"),
+        ("replies-skip-their-wait", "overtook an emit"),
+        ("replies-repeat-twice", "of series"),
     ] {
         let is_found = seeds().any(|seed| {
             let served: Served = simulate("--workers", seed, &["--gateway-bug", bug]);

@@ -149,6 +149,10 @@ impl<'a> Application<'a> {
             },
             "event" => match self.sockets.get(&subject).map(|socket| socket.phase) {
                 Some(SocketPhase::Open) if frame[2][0] == "say" => self.repeat(subject, frame),
+                Some(SocketPhase::Open) if frame[2][0] == "echo" => {
+                    let event = json!(["echoed", [frame[2][1], 0], self.link]);
+                    self.unsent.push(json!(["send", subject, event, 0, 0, 0]));
+                }
                 Some(SocketPhase::Open) if frame[2][0] == "here" => {
                     self.greet(subject, &frame[4], &[])
                 }
@@ -190,6 +194,12 @@ impl<'a> Application<'a> {
         }
         let known = self.sockets.get(&number(socket)).filter(|it| it.phase == SocketPhase::Open)?;
         Some(json!([known.connect[4], known.connect[3], known.connect[11]["claim"]]))
+    }
+
+    /// `None` unless the talker's socket is open.
+    pub(super) fn handled_events(&self, socket: &Value) -> Option<u64> {
+        let known = self.sockets.get(&number(socket))?;
+        (known.phase == SocketPhase::Open).then_some(known.next_event)
     }
 
     /// The number and the name of each.

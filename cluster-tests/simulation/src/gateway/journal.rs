@@ -260,6 +260,10 @@ impl Journal {
         self.lock().connections[own].heard.push((label, link));
     }
 
+    pub(super) fn has_heard(&self, own: usize, label: Label) -> bool {
+        self.lock().connections[own].heard.iter().rev().any(|(heard, _)| *heard == label)
+    }
+
     /// The number of the worker's next tick, unless the run is ending.
     pub(super) fn tick(&self, worker: usize) -> Option<usize> {
         let mut entries = self.lock();

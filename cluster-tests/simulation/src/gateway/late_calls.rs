@@ -43,6 +43,23 @@ impl LateCalls {
         }
         self.0.retain(|series| series.steps_after_end < STEPS_AFTER_END);
     }
+
+    /// Makes steps that can skip the log, because their message has no other call. Each says how many
+    /// events of its talker have been handled, by any worker.
+    pub(super) fn send_replies(&self, application: &mut Application<'_>, journal: &Journal) {
+        for series in self.0.iter().filter(|_| random::number().is_multiple_of(6)) {
+            let Some(socket) = &series.number else { continue };
+            let Some(handled) = application.handled_events(socket) else { continue };
+            let Some(step) = journal.step_series(series.id) else { return };
+            let event = json!(["late", [series.id, step], handled.to_string()]);
+            application.unsent.push(match application.name_of(socket) {
+                Some(name) if step.is_multiple_of(2) => {
+                    json!(["emit", "/", [name[1]], [], event, 0, 0, 0, 0])
+                }
+                _ => json!(["send", socket, event, 0, 0, 0]),
+            });
+        }
+    }
 }
 
 fn calls(socket: &Value, id: usize, step: usize) -> Vec<Value> {

@@ -21,6 +21,8 @@ pub(super) async fn talk(connection: &mut Connection, io: &Io, place: usize, set
     connection.send("0");
     let mut own = None;
     let mut question = None;
+    let mut sent_echoes = 0;
+    let mut last_echo = 0;
     let mut next_event = Instant::now();
     loop {
         match (connection.next(next_event).await, own) {
@@ -52,6 +54,19 @@ pub(super) async fn talk(connection: &mut Connection, io: &Io, place: usize, set
                     journal.hear_tick(own, label, setup.has_placement);
                 } else if name == "late" {
                     journal.hear_step(own, label, setup.has_placement);
+                    if let Ok(handled @ 1..) = link.parse::<usize>()
+                        && !journal.has_heard(own, (own, handled - 1))
+                    {
+                        journal.violate_if_calm(format!("a reply to {own} overtook an emit"));
+                    }
+                } else if name == "echoed" {
+                    let violation = format!("{own} got echo {} after echo {last_echo}", label.0);
+                    if label.0 <= last_echo {
+                        journal.violate(violation);
+                    } else if label.0 > last_echo + 1 {
+                        journal.violate_if_calm(violation);
+                    }
+                    last_echo = label.0;
                 } else if name == STALE {
                     if label.0 == own {
                         journal
@@ -63,6 +78,11 @@ pub(super) async fn talk(connection: &mut Connection, io: &Io, place: usize, set
             }
             (Some(Received::Ack(_, number)), Some(own)) => {
                 journal.ack(own, number, io.ready().is_ok());
+                // The only immediate effect of this event is a reply.
+                if number.is_multiple_of(3) {
+                    sent_echoes += 1;
+                    connection.send(&format!("2[\"echo\",{sent_echoes}]"));
+                }
             }
             (Some(Received::Closed), _) => return,
             // The official client would not come back after a refusal or a disconnect.

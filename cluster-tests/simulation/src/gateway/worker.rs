@@ -37,6 +37,9 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Slow middleware finishes at the next tick.
 const TICK: Duration = Duration::from_millis(60);
 
+/// Some replies closely follow the calls of a tick, and others find no pending call.
+const REPLY_INTERVAL: Duration = Duration::from_millis(47);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum LinkPhase {
     Serving,
@@ -193,6 +196,7 @@ impl Link<'_> {
         self.send(self.calls.repeat()).await?;
         self.handle_message(&first_frames).await?;
         let mut ticks = interval(TICK);
+        let mut replies = interval(REPLY_INTERVAL);
         while self.phase != LinkPhase::Released {
             self.flush().await?;
             let may_stop = self.may_stop();
@@ -211,6 +215,9 @@ impl Link<'_> {
                     return Err("its link has broken".into());
                 }
                 _ = ticks.tick() => self.handle_tick()?,
+                _ = replies.tick(), if self.phase == LinkPhase::Serving => {
+                    self.late_calls.send_replies(&mut self.application, &self.setup.journal);
+                }
             }
         }
         close(&mut self.stream).await;
