@@ -37,13 +37,14 @@ impl Payload {
         let mut text = Vec::with_capacity(name.len() + arguments.len() + 5);
         text.push(b'[');
         serde_json::to_writer(&mut text, name).expect("a string becomes JSON in memory");
+        // Only the name is checked, because the check is slow for long text that is not ASCII.
+        let mut text = String::from_utf8(text).expect("JSON is UTF-8");
         if !arguments.is_empty() {
-            text.push(b',');
-            text.extend_from_slice(arguments.as_bytes());
+            text.push(',');
+            text.push_str(arguments);
         }
-        text.push(b']');
-        let json = ByteString::try_from(text).expect("all parts are UTF-8");
-        Self { json, attachments }
+        text.push(']');
+        Self { json: text.into(), attachments }
     }
 
     /// Creates an ack. The parameters are the same as for [`event`](Self::event).

@@ -216,8 +216,8 @@ impl WorkerStream {
     fn add(&mut self, received: Message) -> Result<(), StreamEnd> {
         match (received, &mut self.partial) {
             (Message::Text(text), None) => {
-                let text =
-                    ByteString::try_from(Bytes::from(text)).map_err(|_| StreamEnd::Malformed)?;
+                // The WebSocket library has checked that the text is UTF-8.
+                let text = ByteString::from_owner(text);
                 // Each attachment has a placeholder, so the length of the text bounds their
                 // number.
                 let expected = attachment_count(&text).filter(|count| *count < text.len());
