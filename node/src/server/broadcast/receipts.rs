@@ -109,8 +109,8 @@ impl From<ProposeError> for EmitError {
 /// value.
 ///
 /// Resolves when the cluster has committed the change and this node has applied it. An emitted
-/// packet is then in the queue of each recipient on this node. For a direct emit, resolves at
-/// once.
+/// packet is then in the queue of each recipient on this node. For a direct emit, and for a
+/// reply that skips the log, resolves at once.
 ///
 /// If you drop this value without awaiting it, the node logs a failure, and the next
 /// [`Ack`](crate::server::Ack) of your handler depends on the outcome.

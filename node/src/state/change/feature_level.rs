@@ -87,7 +87,8 @@ impl FeatureLevel {
     /// Adds snapshots of format 15. `WorkerStep::Up` can have a `Profile`, and the state remembers
     /// the last program with handlers.
     ///
-    /// Gateways announce the uncommitted joins and leaves of workers to the client's node.
+    /// Gateways announce the uncommitted joins and leaves of workers to the client's node, and
+    /// let the replies of workers skip the log.
     pub(crate) const TWELFTH: Self = Self(12);
 
     /// No node serves below this level, so only the replay of stored logs knows the lower ones.
