@@ -121,10 +121,10 @@ impl Rounds {
     async fn run(self: Arc<Self>, mut waiting: mpsc::Receiver<oneshot::Sender<Passage>>) {
         let mut pause_start = Instant::now();
         while let Some(first) = waiting.recv().await {
-            self.pacing.pause(pause_start).await;
+            let mut calls = vec![first];
+            self.pacing.gather(&mut calls, &mut waiting, pause_start).await;
             yield_to_ready().await;
-            let others = std::iter::from_fn(|| waiting.try_recv().ok());
-            let calls = [first].into_iter().chain(others).take(QUEUED_CALLS).collect();
+            calls.extend(std::iter::from_fn(|| waiting.try_recv().ok()).take(QUEUED_CALLS));
             let mut round = self.clone().run_round(calls).boxed();
             if timeout(OVERLAP_AFTER, &mut round).await.is_ok() {
                 pause_start = Instant::now();

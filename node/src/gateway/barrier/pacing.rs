@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout_at};
 
-/// The next round waits while at least this many calls are unfinished.
+/// With fewer unfinished calls than this, the next round never waits.
 const MANY_CALLS: usize = 8;
 
 /// The longest pause between two rounds. During a slower commit, the next round runs alongside.
@@ -29,12 +29,34 @@ impl Pacing {
         UnfinishedCall(self.clone())
     }
 
-    /// Resolves when the next round may start. The previous round has ended at `pause_start`.
-    pub(super) async fn pause(&self, pause_start: Instant) {
+    /// Adds arriving calls to `calls`, until their round may start. The previous round has ended at
+    /// `pause_start`.
+    pub(super) async fn gather<Call>(
+        &self,
+        calls: &mut Vec<Call>,
+        arrivals: &mut mpsc::Receiver<Call>,
+        pause_start: Instant,
+    ) {
+        let gathering = async {
+            while self.must_wait(calls.len()) {
+                tokio::select! {
+                    biased;
+                    Some(call) = arrivals.recv() => calls.push(call),
+                    () = self.few_are_left.notified() => {}
+                }
+            }
+        };
         let end = pause_start + MAX_PAUSE;
-        while self.unfinished.load(Ordering::SeqCst) >= MANY_CALLS && Instant::now() < end {
-            let _elapsed = timeout_at(end, self.few_are_left.notified()).await;
+        if Instant::now() < end {
+            let _elapsed = timeout_at(end, gathering).await;
         }
+    }
+
+    /// A round that doubles the unfinished calls never waits. Their log entry may not have left
+    /// yet, because it expects more calls (`raft/proposals/batch_timing.rs`).
+    fn must_wait(&self, gathered: usize) -> bool {
+        let unfinished = self.unfinished.load(Ordering::SeqCst);
+        unfinished >= MANY_CALLS && gathered < unfinished
     }
 }
 
@@ -57,25 +79,40 @@ mod tests {
 
     use super::*;
 
+    fn with_unfinished_calls(count: usize) -> (Arc<Pacing>, Vec<UnfinishedCall>) {
+        let pacing = Arc::<Pacing>::default();
+        let unfinished = (0..count).map(|_| pacing.begin_call()).collect();
+        (pacing, unfinished)
+    }
+
     #[tokio::test(start_paused = true)]
     async fn round_waits_only_while_many_calls_are_unfinished() {
-        let pacing = Arc::<Pacing>::default();
-        let _few: Vec<_> = (1..MANY_CALLS).map(|_| pacing.begin_call()).collect();
-        assert!(pacing.pause(Instant::now()).now_or_never().is_some());
-        let last = pacing.begin_call();
-        let mut pause = pin!(pacing.pause(Instant::now()));
-        assert!(pause.as_mut().now_or_never().is_none());
-        drop(last);
-        assert!(pause.now_or_never().is_some());
+        let (pacing, mut unfinished) = with_unfinished_calls(MANY_CALLS);
+        let (_sender, mut arrivals) = mpsc::channel(1);
+        let mut calls = vec![0];
+        let mut gathering = pin!(pacing.gather(&mut calls, &mut arrivals, Instant::now()));
+        assert!(gathering.as_mut().now_or_never().is_none());
+        unfinished.pop();
+        assert!(gathering.now_or_never().is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn round_starts_when_it_has_as_many_calls_as_are_unfinished() {
+        let (pacing, _unfinished) = with_unfinished_calls(20);
+        let (sender, mut arrivals) = mpsc::channel(30);
+        (1..30).for_each(|call| sender.try_send(call).unwrap());
+        let mut calls = vec![0];
+        assert!(pacing.gather(&mut calls, &mut arrivals, Instant::now()).now_or_never().is_some());
+        assert_eq!(calls, Vec::from_iter(0..20));
     }
 
     #[tokio::test(start_paused = true)]
     async fn calls_that_never_finish_do_not_stop_the_rounds() {
-        let pacing = Arc::<Pacing>::default();
-        let _stuck: Vec<_> = (0..MANY_CALLS).map(|_| pacing.begin_call()).collect();
-        let start = Instant::now();
-        pacing.pause(start).await;
+        let (pacing, _unfinished) = with_unfinished_calls(MANY_CALLS);
+        let (_sender, mut arrivals) = mpsc::channel(1);
+        let (mut calls, start) = (vec![0], Instant::now());
+        pacing.gather(&mut calls, &mut arrivals, start).await;
         assert!((MAX_PAUSE..2 * MAX_PAUSE).contains(&start.elapsed()));
-        assert!(pacing.pause(start).now_or_never().is_some());
+        assert!(pacing.gather(&mut calls, &mut arrivals, start).now_or_never().is_some());
     }
 }
