@@ -11,7 +11,6 @@
 //! the log. So the client's node remembers the sequence number of each worker's last local reply,
 //! and drops the resent packets up to that number.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use super::Adapter;
@@ -22,9 +21,6 @@ use crate::adapter::packets::emit_flags::{DeliveryMode, EmitFlags};
 use crate::protocol::socketio::Payload;
 use crate::state::{CallerLink, Change, SocketId, Target};
 use crate::util::lock::Lock as _;
-
-/// The sequence number of the last local reply, by the id of the worker's process.
-pub(super) type LastReplies = BTreeMap<u64, u64>;
 
 impl Adapter {
     /// Whether the namespace and this node's state allow local replies now. Recovery needs a

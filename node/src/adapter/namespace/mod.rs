@@ -25,6 +25,7 @@ pub(super) mod sockets;
 mod watchers;
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
@@ -53,7 +54,6 @@ use crate::protocol::socketio::codec::Kind;
 use crate::raft::{Receipt, UnhandledBatches};
 use crate::state::{Change, Namespace, NodeId, SocketId, State, Target};
 use crate::util::lock::Lock as _;
-use local_replies::LastReplies;
 use matching_joins::MatchingJoins;
 
 type LastRoomsListener = Box<dyn Fn(SocketId, Vec<ByteString>) + Send + Sync>;
@@ -109,7 +109,8 @@ pub struct Adapter {
     /// Held by the thread that acts on a committed change or packet, so that these are handled one
     /// after the other. See "Without the log" in [`emits`].
     pub(super) delivery_lock: Mutex<()>,
-    last_replies: Mutex<LastReplies>,
+    /// The sequence number of the last local reply, by the id of the worker's process.
+    last_replies: Mutex<BTreeMap<u64, u64>>,
     pub(super) cluster: Arc<Cluster>,
 }
 
