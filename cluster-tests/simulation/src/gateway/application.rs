@@ -196,6 +196,11 @@ impl<'a> Application<'a> {
         Some(json!([known.connect[4], known.connect[3], known.connect[11]["claim"]]))
     }
 
+    /// Whether the socket's client is known to be at the worker's node.
+    pub(super) fn is_local(&self, socket: &Value) -> bool {
+        self.sockets.get(&number(socket)).is_some_and(|it| it.connect[7]["remote"] != true)
+    }
+
     /// `None` unless the talker's socket is open.
     pub(super) fn handled_events(&self, socket: &Value) -> Option<u64> {
         let known = self.sockets.get(&number(socket))?;

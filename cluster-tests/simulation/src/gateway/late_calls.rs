@@ -45,10 +45,17 @@ impl LateCalls {
     }
 
     /// Makes steps that can skip the log, because their message has no other call. Each says how many
-    /// events of its talker have been handled, by any worker.
-    pub(super) fn send_replies(&self, application: &mut Application<'_>, journal: &Journal) {
-        for series in self.0.iter().filter(|_| random::number().is_multiple_of(6)) {
-            let Some(socket) = &series.number else { continue };
+    /// events of its talker have been handled, by any worker. One in `one_in` series makes a step.
+    pub(super) fn send_replies(
+        &self,
+        application: &mut Application<'_>,
+        journal: &Journal,
+        one_in: u64,
+    ) {
+        for series in self.0.iter().filter(|_| random::number().is_multiple_of(one_in)) {
+            let Some(socket) = series.number.as_ref().filter(|it| application.is_local(it)) else {
+                continue;
+            };
             let Some(handled) = application.handled_events(socket) else { continue };
             let Some(step) = journal.step_series(series.id) else { return };
             let event = json!(["late", [series.id, step], handled.to_string()]);

@@ -213,6 +213,10 @@ impl Trial<'_> {
             self.cut_off(victim)?;
             self.serve_all()?;
         }
+        // This link breaks while its node works.
+        self.setup.broken_links[victim % WORKERS.len()].notify_one();
+        self.wait(600)?;
+        self.serve_all()?;
         self.break_link()?;
         self.serve_all()?;
         if self.setup.loses_quorum {

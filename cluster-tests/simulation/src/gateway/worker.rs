@@ -17,7 +17,7 @@ use turmoil::net::TcpStream;
 use super::application::Application;
 use super::kept_calls::KeptCalls;
 use super::late_calls::LateCalls;
-use super::{MACHINES, Setup, WORKER_PORT, WORKERS};
+use super::{ClientKind, MACHINES, Setup, WORKER_PORT, WORKERS};
 use crate::machine::name;
 
 type Stream = WebSocketStream<TcpStream>;
@@ -212,15 +212,28 @@ impl Link<'_> {
                 () = self.setup.deployments[self.worker].notified(), if may_stop => self.drain(),
                 () = self.setup.stalls[self.worker].notified() => sleep(STALL).await,
                 () = self.setup.broken_links[self.worker].notified() => {
+                    self.send_last_replies().await?;
                     return Err("its link has broken".into());
                 }
                 _ = ticks.tick() => self.handle_tick()?,
                 _ = replies.tick(), if self.phase == LinkPhase::Serving => {
-                    self.late_calls.send_replies(&mut self.application, &self.setup.journal);
+                    self.late_calls.send_replies(&mut self.application, &self.setup.journal, 4);
                 }
             }
         }
         close(&mut self.stream).await;
+        Ok(())
+    }
+
+    /// Lets the node deliver replies that no committed call follows, so that they are resent.
+    async fn send_last_replies(&mut self) -> turmoil::Result {
+        if self.setup.clients != ClientKind::TalkersAndVisitors {
+            return Ok(());
+        }
+        sleep(TICK).await;
+        self.late_calls.send_replies(&mut self.application, &self.setup.journal, 1);
+        self.flush().await?;
+        sleep(TICK).await;
         Ok(())
     }
 
