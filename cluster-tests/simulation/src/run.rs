@@ -372,7 +372,7 @@ impl World {
         self.network.begin(&mut self.sim, fault);
         let victims = self.victims(fault, keepers);
         for victim in &victims {
-            self.kill(*victim, fault.kind);
+            self.kill(*victim, fault.kind)?;
             let apart_ms = if fault.kind.waits_for_parcel() { 0 } else { self.draw.below(50) };
             self.pass(apart_ms)?;
         }
@@ -465,7 +465,7 @@ impl World {
         }
     }
 
-    fn kill(&mut self, machine: usize, kind: FaultKind) {
+    fn kill(&mut self, machine: usize, kind: FaultKind) -> Result<(), Broken> {
         let victim = self.machines[machine].clone();
         let is_only_fault =
             !matches!(kind, FaultKind::KillAll | FaultKind::TwoAtOnce | FaultKind::KillHolders);
@@ -479,6 +479,8 @@ impl World {
         let stored = victim.disk().last_index();
         if let Some(index) = confirmed.filter(|index| Some(*index) > stored) {
             self.observer.violate(Violation::ConfirmedUnsynced { machine, index });
+            // openraft's leader would panic when the machine returns with a shorter log.
+            return Err("a confirmed entry is lost".to_owned());
         }
         if kind == FaultKind::DiskLoss && !self.lost_disk {
             self.lost_disk = true;
@@ -490,6 +492,7 @@ impl World {
             self.history.add_at(self.ms, loses.unwrap_or(Event::Ended { client }));
         }
         *victim.raft.lock().expect("nothing panics while it holds it") = Weak::new();
+        Ok(())
     }
 
     /// The index of the last entry that the machine has confirmed to the leader of its term.
