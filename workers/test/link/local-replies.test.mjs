@@ -48,10 +48,9 @@ test("local replies", async (t) => {
   for (const [at, node] of cluster.nodes.entries()) pairs.push(await startPair(t, cluster, node, `process ${at}`));
   await untilWorkers(cluster.nodes, 3);
 
-  await t.test("skip the log at each node, also with an ack or with the socket's id as a room", async () => {
+  await t.test("skip the log at each node, also with an ack", async () => {
     for (const { worker, client, number, call, untilValue, untilUnlogged } of pairs) {
       await untilUnlogged((value) => (call(send(number, value)), untilValue(value)));
-      await untilUnlogged((value) => (call(emit([client.id], value)), untilValue(value)));
       await untilUnlogged(async (value) => {
         const ask = newAsk();
         client.once("value", (_, ack) => ack("got it"));
@@ -96,7 +95,7 @@ test("local replies", async (t) => {
     assert.ok(overtaken <= (3 * ROUNDS) / 50, `${overtaken} replies came first`);
   });
 
-  await t.test("leave an emit to the log if the socket's room has a guest", async () => {
+  await t.test("do not include an emit to the room of a socket's id, which can have guests", async () => {
     const [host, guest] = pairs;
     const ask = newAsk();
     guest.call(["join", guest.number, [host.client.id], ask]);

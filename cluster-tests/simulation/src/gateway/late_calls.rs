@@ -59,12 +59,7 @@ impl LateCalls {
             let Some(handled) = application.handled_events(socket) else { continue };
             let Some(step) = journal.step_series(series.id) else { return };
             let event = json!(["late", [series.id, step], handled.to_string()]);
-            application.unsent.push(match application.name_of(socket) {
-                Some(name) if step.is_multiple_of(2) => {
-                    json!(["emit", "/", [name[1]], [], event, 0, 0, 0, 0])
-                }
-                _ => json!(["send", socket, event, 0, 0, 0]),
-            });
+            application.unsent.push(json!(["send", socket, event, 0, 0, 0]));
         }
     }
 }

@@ -36,11 +36,10 @@ impl Adapter {
             && !raft.read_state(|state| state.keeps_packets_of(&self.name))
     }
 
-    /// Whether a room is the id of a connected socket of this node, and has no projector. With a
-    /// `worker`, that worker's agent must serve the socket.
-    pub(crate) fn is_reply_room(&self, room: &str, worker: Option<u64>) -> bool {
+    /// Whether a room is the id of a connected socket of this node, and has no projector.
+    fn is_reply_room(&self, room: &str) -> bool {
         let recipient = room.parse::<SocketId>().ok().and_then(|id| self.local.get(&id));
-        recipient.is_some_and(|it| it.phase() == Phase::Connected && it.is_served_by(worker))
+        recipient.is_some_and(|it| it.phase() == Phase::Connected)
             && !self.projections.load().iter().any(|it| room.starts_with(&*it.prefix))
     }
 
@@ -59,7 +58,7 @@ impl Adapter {
             && target.rooms.len() == 1
             && raft.proposals().is_idle_and_accepts(change)
             && self.allows_local_replies()
-            && self.is_reply_room(&target.rooms[0], None)
+            && self.is_reply_room(&target.rooms[0])
             // Read last, so that the index includes the changes that have left the queue.
             && self.has_delivered(raft.received_index());
         if is_reply {

@@ -161,7 +161,7 @@ impl WorkerAgent {
         // polls again before it sleeps.
         self.finish_steps(&mut Context::from_waker(Waker::noop()));
         // A socket that is connected when it arrives may have had another worker.
-        self.history.must_log_next_emit |= batch.updates.windows(2).any(|pair| {
+        self.history.must_log_next_emit |= slot == self.channels.routers.own_slot() && batch.updates.windows(2).any(|pair| {
             matches!(pair, [AgentUpdate::Socket { socket, .. }, AgentUpdate::Connected(connected)]
                 if socket == connected)
         });

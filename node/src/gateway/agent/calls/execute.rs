@@ -180,8 +180,8 @@ impl Execution<'_> {
         text: ByteString,
     ) -> Admission {
         // The router proposes the change itself if the socket has connected meanwhile.
-        self.history.must_log_next_emit |=
-            self.link.sockets.get(number).is_some_and(|socket| socket.phase().is_accepted());
+        self.history.must_log_next_emit |= number.slot() == self.channels.routers.own_slot()
+            && self.link.sockets.get(number).is_some_and(|socket| socket.phase().is_accepted());
         let frame = WorkerFrame::new(text, WorkerCommand::Socket(number, action));
         self.channels.pass_on(self.link, number.0, frame);
         None
@@ -544,5 +544,5 @@ fn may_repeat_reply(link: &Link, namespace: &UsedNamespace, target: &Target, cal
     }
     (1..=link.hello.calls.sent).contains(&call)
         && namespace.adapter.recovery().is_none()
-        && target.rooms.first().is_some_and(|room| room.parse::<SocketId>().is_ok())
+        && target.is_by_id()
 }

@@ -8,13 +8,15 @@
 //! Only a whole message skips the log, and only if it has no other call. So its effects stay atomic
 //! with its `done`. The agent goes on reading meanwhile. When another call arrives, the held replies
 //! go into the log entry that this call needs anyway. So they never delay a call.
+//!
+//! An emit to the room of a socket's id is no reply, because a socket of another node may just have
+//! joined that room.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytestring::ByteString;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
@@ -22,10 +24,8 @@ use super::used_namespace::UsedNamespace;
 use crate::gateway::agent::link::Link;
 #[cfg(feature = "planted-bugs")]
 use crate::gateway::planted::GatewayBug;
-use crate::gateway::protocol::{
-    RouterSlot, Selection, SocketAction, WorkerCommand, WorkerFrame, WorkerReply,
-};
-use crate::state::{FeatureLevel, GUESTS_PREFIX};
+use crate::gateway::protocol::{RouterSlot, SocketAction, WorkerCommand, WorkerFrame, WorkerReply};
+use crate::state::FeatureLevel;
 
 /// The agent stops reading while it holds this much. Each frame counts [`FRAME_CHARGE`] more than
 /// its size.
@@ -59,8 +59,6 @@ struct HeldMessage {
 struct Content {
     /// The namespace of all replies. `None` if there are no replies.
     namespace: Option<Arc<UsedNamespace>>,
-    /// The rooms that must be empty, because their members would get a reply too.
-    guest_rooms: Vec<ByteString>,
     has_numbered: bool,
     has_unnumbered: bool,
     /// For how many frames the message has a `done`.
@@ -169,10 +167,7 @@ impl HeldReplies {
                 return Poll::Ready(false);
             }
         }
-        let has_members = |room: &ByteString| {
-            raft.read_state(|state| !state.nodes_of_room(adapter.name(), room).is_empty())
-        };
-        Poll::Ready(!content.guest_rooms.iter().any(has_members))
+        Poll::Ready(true)
     }
 }
 
@@ -197,15 +192,6 @@ impl Content {
                     let socket =
                         link.sockets.get(*number).filter(|it| it.phase().is_connected())?;
                     content.add_reply(link, &socket.namespace, action, frame.call)?;
-                }
-                WorkerCommand::Selected(selection, action) => {
-                    let (id, guests) = socket_and_guests(selection)?;
-                    let namespace = link.gateway.use_namespace(&selection.namespace);
-                    if !namespace.adapter.is_reply_room(id, Some(link.id)) {
-                        return None;
-                    }
-                    content.add_reply(link, &namespace, action, frame.call)?;
-                    content.guest_rooms.push(guests.clone());
                 }
                 _ if frame.call != 0 => return None,
                 WorkerCommand::Done(count) => content.done = content.done.saturating_add(*count),
@@ -253,11 +239,4 @@ impl Content {
             || !self.has_unnumbered
             || (!self.has_numbered && link.outgoing.is_done_only_for(own_slot, self.done))
     }
-}
-
-/// The rooms of `io.to(id)`: the socket's own room, and that of the other sockets that have joined it.
-fn socket_and_guests(selection: &Selection) -> Option<(&ByteString, &ByteString)> {
-    let [id, guests] = &selection.rooms[..] else { return None };
-    let is_whole_room = selection.except.is_empty() && selection.filter.is_none();
-    (is_whole_room && guests.strip_prefix(GUESTS_PREFIX) == Some(&**id)).then_some((id, guests))
 }
