@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
 
 use foldhash::fast::FixedState;
@@ -62,6 +62,8 @@ pub struct Cluster {
     pub(super) notice_handler: OnceLock<NoticeHandler>,
     pub(super) call_handlers: CallHandlers,
     pub(super) close_listener: OnceLock<CloseListener>,
+    /// Whether this node serves the HTTP API.
+    pub(crate) has_http_api: AtomicBool,
     /// `None` if no room has presence.
     presence_rooms: Option<PresenceRooms>,
     pub(super) member_lists: ListCache,
@@ -112,6 +114,7 @@ impl Cluster {
             notice_handler: OnceLock::new(),
             call_handlers: CallHandlers::default(),
             close_listener: OnceLock::new(),
+            has_http_api: AtomicBool::new(false),
             presence_rooms: Some(settings.presence_rooms).filter(|rooms| !rooms.is_empty()),
             member_lists: ListCache::default(),
             observer: ObserverSlot::default(),

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -95,6 +96,7 @@ impl PushPort {
         tls: Option<ClientTls>,
         keep_alive: Duration,
     ) -> Self {
+        io.cluster().has_http_api.store(true, Ordering::Relaxed);
         let keys: Value = indexed_keys.iter().map(|key| json!({"required": [key]})).collect();
         Self {
             description: OPENAPI.replace(INDEXED_KEYS, &keys.to_string()).into(),

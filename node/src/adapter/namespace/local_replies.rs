@@ -56,6 +56,9 @@ impl Adapter {
         let (raft, target) = (&self.cluster.raft, &packet.target);
         let is_reply = target.is_by_id()
             && target.rooms.len() == 1
+            // The handler may have awaited an HTTP call that this follower has not received yet.
+            && (!self.cluster.has_http_api.load(Ordering::Relaxed)
+                || raft.leader() == Some(raft.node_id()))
             && raft.proposals().is_idle_and_accepts(change)
             && self.allows_local_replies()
             && self.is_reply_room(&target.rooms[0])
