@@ -127,3 +127,20 @@ test("local replies", async (t) => {
     });
   }
 });
+
+test("the reply of a Rust handler does not overtake an HTTP call that has returned", async (t) => {
+  const { nodes } = await startCluster(t, 3, { apps: "relay", "push.address": "127.0.0.1:0" });
+  for (const node of nodes) {
+    const client = await connect(t, node.url);
+    const body = JSON.stringify({ to: { rooms: [client.id] }, event: "msg", args: ["pushed"] });
+    const values = [];
+    client.on("msg", (value) => values.push(value));
+    for (let round = 0; round < 3 * ROUNDS; round++) {
+      const response = await fetch(`http://${nodes[round % 3].addresses.push}/v1/emit`, { method: "POST", body });
+      client.emit("dm", client.id, "reply");
+      assert.ok(response.ok, await response.text());
+      while (values.length < 2) await next(client, "msg");
+      assert.deepEqual(values.splice(0), ["pushed", "reply"]);
+    }
+  }
+});
