@@ -119,7 +119,8 @@ impl Target {
     /// The rooms whose members the target leaves out.
     pub(crate) fn excluded_rooms(&self) -> &[ByteString] {
         let start = usize::from(self.begins_with_marker());
-        &self.except[start..self.except.len() - usize::from(self.is_volatile())]
+        let ends_with_marker = self.is_volatile() || self.resent_call().is_some();
+        &self.except[start..self.except.len() - usize::from(ends_with_marker)]
     }
 
     /// Whether the first element of `except` is a reserved name, and no room.
