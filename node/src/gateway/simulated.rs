@@ -73,7 +73,7 @@ impl SimulatedGateway {
 
     /// Waits as the HTTP API does before a read or a direct emit.
     pub async fn pass_barrier(&self, namespace: &str) {
-        let index = self.1.wait().await.index;
+        let index = self.1.wait(false).await.index;
         self.1.wait_until_applied(&namespace.into(), index).await;
     }
 

@@ -189,7 +189,7 @@ impl Push {
             Call::Batch(writes) => !writes.iter().any(|(to, write)| self.skips_log(to, write)),
             _ => false,
         };
-        let Passage { index, unfinished } = barrier.wait().await;
+        let Passage { index, unfinished } = barrier.wait(uses_only_log).await;
         if uses_only_log {
             return unfinished;
         }

@@ -65,10 +65,16 @@ pub(crate) struct Passage {
     pub(crate) unfinished: Option<UnfinishedCall>,
 }
 
+struct WaitingCall {
+    passage: oneshot::Sender<Passage>,
+    /// Such a call would have to wait for the previous log entry anyway.
+    uses_only_log: bool,
+}
+
 /// The barrier for the calls of one node. That node need not have a gateway itself.
 pub(crate) struct Barrier {
     cluster: Arc<Cluster>,
-    calls: mpsc::Sender<oneshot::Sender<Passage>>,
+    calls: mpsc::Sender<WaitingCall>,
     /// The last index that this node has not applied in time. No call waits until it has.
     missed_index: AtomicU64,
 }
@@ -86,7 +92,7 @@ impl Barrier {
     }
 
     /// Resolves when the joins and leaves that have reached any node are committed.
-    pub(crate) async fn wait(&self) -> Passage {
+    pub(crate) async fn wait(&self, uses_only_log: bool) -> Passage {
         let raft = self.cluster.raft();
         // Without a lease, changes must fail and direct emits must continue, both without a delay.
         if !raft.read_state(State::has_workers) || raft.proposals().is_fenced() {
@@ -94,7 +100,7 @@ impl Barrier {
         }
         let (call, passage) = oneshot::channel();
         // Both steps fail only if the node stops.
-        let _ = self.calls.send(call).await;
+        let _ = self.calls.send(WaitingCall { passage: call, uses_only_log }).await;
         passage.await.unwrap_or_default()
     }
 
@@ -118,11 +124,11 @@ struct Rounds {
 }
 
 impl Rounds {
-    async fn run(self: Arc<Self>, mut waiting: mpsc::Receiver<oneshot::Sender<Passage>>) {
+    async fn run(self: Arc<Self>, mut waiting: mpsc::Receiver<WaitingCall>) {
         let mut pause_start = Instant::now();
         while let Some(first) = waiting.recv().await {
             let mut calls = vec![first];
-            self.pacing.gather(&mut calls, &mut waiting, pause_start).await;
+            self.pacing.gather(&mut calls, &mut waiting, pause_start, |it| it.uses_only_log).await;
             yield_to_ready().await;
             calls.extend(std::iter::from_fn(|| waiting.try_recv().ok()).take(QUEUED_CALLS));
             let mut round = self.clone().run_round(calls).boxed();
@@ -134,7 +140,7 @@ impl Rounds {
         }
     }
 
-    async fn run_round(self: Arc<Self>, calls: Vec<oneshot::Sender<Passage>>) {
+    async fn run_round(self: Arc<Self>, calls: Vec<WaitingCall>) {
         let nodes = self.cluster.raft().read_state(State::nodes_with_workers);
         self.nodes.locked().retain(|node, _| nodes.contains(node));
         let first = self.wait_for_all(&nodes).await;
@@ -143,7 +149,8 @@ impl Rounds {
         let index = first.index.max(second.index);
         for call in calls {
             // The caller may have closed its connection.
-            let _ = call.send(Passage { index, unfinished: Some(self.pacing.begin_call()) });
+            let _ =
+                call.passage.send(Passage { index, unfinished: Some(self.pacing.begin_call()) });
         }
     }
 

@@ -30,15 +30,16 @@ impl Pacing {
     }
 
     /// Adds arriving calls to `calls`, until their round may start. The previous round has ended at
-    /// `pause_start`.
+    /// `pause_start`. A call for which `can_wait` is false ends the pause.
     pub(super) async fn gather<Call>(
         &self,
         calls: &mut Vec<Call>,
         arrivals: &mut mpsc::Receiver<Call>,
         pause_start: Instant,
+        can_wait: fn(&Call) -> bool,
     ) {
         let gathering = async {
-            while self.must_wait(calls.len()) {
+            while calls.last().is_some_and(can_wait) && self.must_wait(calls.len()) {
                 tokio::select! {
                     biased;
                     Some(call) = arrivals.recv() => calls.push(call),
@@ -90,7 +91,8 @@ mod tests {
         let (pacing, mut unfinished) = with_unfinished_calls(MANY_CALLS);
         let (_sender, mut arrivals) = mpsc::channel(1);
         let mut calls = vec![0];
-        let mut gathering = pin!(pacing.gather(&mut calls, &mut arrivals, Instant::now()));
+        let mut gathering =
+            pin!(pacing.gather(&mut calls, &mut arrivals, Instant::now(), |_| true));
         assert!(gathering.as_mut().now_or_never().is_none());
         unfinished.pop();
         assert!(gathering.now_or_never().is_some());
@@ -102,8 +104,25 @@ mod tests {
         let (sender, mut arrivals) = mpsc::channel(30);
         (1..30).for_each(|call| sender.try_send(call).unwrap());
         let mut calls = vec![0];
-        assert!(pacing.gather(&mut calls, &mut arrivals, Instant::now()).now_or_never().is_some());
+        assert!(
+            pacing
+                .gather(&mut calls, &mut arrivals, Instant::now(), |_| true)
+                .now_or_never()
+                .is_some()
+        );
         assert_eq!(calls, Vec::from_iter(0..20));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn call_that_does_not_use_the_log_ends_the_pause() {
+        let (pacing, _unfinished) = with_unfinished_calls(20);
+        let (sender, mut arrivals) = mpsc::channel(2);
+        sender.try_send(true).unwrap();
+        sender.try_send(false).unwrap();
+        let mut calls = vec![true];
+        let gathering = pacing.gather(&mut calls, &mut arrivals, Instant::now(), |it| *it);
+        assert!(gathering.now_or_never().is_some());
+        assert_eq!(calls, [true, true, false]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -111,8 +130,8 @@ mod tests {
         let (pacing, _unfinished) = with_unfinished_calls(MANY_CALLS);
         let (_sender, mut arrivals) = mpsc::channel(1);
         let (mut calls, start) = (vec![0], Instant::now());
-        pacing.gather(&mut calls, &mut arrivals, start).await;
+        pacing.gather(&mut calls, &mut arrivals, start, |_| true).await;
         assert!((MAX_PAUSE..2 * MAX_PAUSE).contains(&start.elapsed()));
-        assert!(pacing.gather(&mut calls, &mut arrivals, start).now_or_never().is_some());
+        assert!(pacing.gather(&mut calls, &mut arrivals, start, |_| true).now_or_never().is_some());
     }
 }
