@@ -184,13 +184,19 @@ impl Raft for RaftService {
         let committed = Arc::new(AtomicU64::new(0));
         let noted = committed.clone();
         let shared = Arc::downgrade(&self.shared);
-        let sync_delay = self.shared.sync_delay.clone();
         let mut is_first = true;
         let requests = requests.inspect(move |request| {
-            // The leader waits for the first reply, which tells it where to go on.
-            let is_awaited = std::mem::take(&mut is_first);
-            sync_delay.allow_up_to(request.leader_commit.filter(|_| !is_awaited));
-            shared.upgrade().inspect(|shared| shared.contacts.note_leader_heard());
+            // A leader that searches for the end of this log sends one request and waits for the
+            // reply. If a second request follows, it can still allow a delay for the first.
+            let may_be_probe = std::mem::take(&mut is_first);
+            if let Some(shared) = shared.upgrade() {
+                shared.contacts.note_leader_heard();
+                // The leader's last entries can arrive after its request for a transfer.
+                let has_resigned =
+                    shared.resigned_term.load(Ordering::Relaxed) == request.vote.leader_id.term;
+                let may_delay = !may_be_probe && !has_resigned;
+                shared.sync_delay.allow_up_to(request.leader_commit.filter(|_| may_delay));
+            }
             noted.store(request.leader_commit.map_or(0, |id| id.index + 1), Ordering::Relaxed);
         });
         let results = append_all(self.consensus().clone(), requests);
@@ -296,6 +302,7 @@ impl Raft for RaftService {
         let request = wire::transfer_from_wire(request.into_inner())?;
         self.shared.resigned_term.store(request.from_leader().leader_id.term, Ordering::Relaxed);
         // The successor starts its election only after it has stored the leader's entries.
+        self.shared.sync_delay.allow_up_to(None);
         if let Some(log) = &self.shared.sync_waiter {
             log.end_delay();
         }
