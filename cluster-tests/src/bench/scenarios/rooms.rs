@@ -62,7 +62,9 @@ pub(super) async fn own_messages(plan: &Plan) -> io::Result<Row> {
 
 /// Replies, private messages and room emits take turns.
 pub(super) async fn blend(plan: &Plan) -> io::Result<Row> {
-    let fleet = connect(plan).await?;
+    // The check of a common order needs receivers that all get the same messages. Here each room
+    // has only one sender, so the check of each sender's order covers it.
+    let fleet = connect_to_rooms(plan).await?;
     let deliveries = plan.rate.unwrap_or(BLEND_DELIVERIES_PER_SECOND);
     let per_second = deliveries.div_ceil(BLEND_DELIVERIES_PER_EMIT);
     measure::steady("blend", plan, fleet, async |fleet, stop| {
@@ -118,11 +120,17 @@ fn send_to_client(fleet: &Fleet, sender: usize, receiver: usize) {
 }
 
 // Consecutive clients share a room and connect to different servers.
-async fn connect(plan: &Plan) -> io::Result<Fleet> {
+async fn connect_to_rooms(plan: &Plan) -> io::Result<Fleet> {
     let rooms = (plan.clients.unwrap_or(CLIENTS) / ROOM_SIZE).max(1);
     let fleet = Fleet::connect(plan, rooms * ROOM_SIZE).await?;
     fleet.join(room).await?;
-    for room in 0..rooms {
+    Ok(fleet)
+}
+
+// Also expects the members of each room to see one common order.
+async fn connect(plan: &Plan) -> io::Result<Fleet> {
+    let fleet = connect_to_rooms(plan).await?;
+    for room in 0..fleet.links.len() / ROOM_SIZE {
         if plan.one_order {
             fleet.inbox.group(room * ROOM_SIZE..(room + 1) * ROOM_SIZE);
         }
