@@ -10,6 +10,5 @@ pub(super) mod markers;
 pub(super) mod planted;
 pub(super) mod receipt;
 pub(super) mod runtime;
-pub(super) mod switches;
 pub(super) mod threads;
 pub(super) mod types;

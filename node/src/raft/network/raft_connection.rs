@@ -230,9 +230,6 @@ impl RaftConnection {
             };
             Some((result, (replies, client_pool)))
         });
-        if *crate::raft::base::switches::ALL_ACKS {
-            return Ok(Box::pin(up_to_first_failure(results.boxed())));
-        }
         Ok(Box::pin(skip_covered_confirmations(up_to_first_failure(results.boxed()))))
     }
 

@@ -57,9 +57,7 @@ impl SenderThreads {
         if !pool.is_used() {
             return None;
         }
-        let followers =
-            if *crate::raft::base::switches::OLD_SENDERS { 4 } else { FOLLOWERS_PER_THREAD };
-        let number = pool.connections / followers % pool.max_threads;
+        let number = pool.connections / FOLLOWERS_PER_THREAD % pool.max_threads;
         if number == pool.threads.len() {
             let thread = OwnThreads::start("raft-send", 1)
                 .inspect_err(|error| warn!(%error, "cannot start a thread for replication"))

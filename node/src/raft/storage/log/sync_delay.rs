@@ -40,9 +40,6 @@ impl SyncDelay {
 
     /// Returns whether the sync of the entries up to `last` may wait. The log must then delay it.
     pub(super) fn try_delay(&self, last: Option<LogId>) -> bool {
-        if *crate::raft::base::switches::NO_DELAY {
-            return false;
-        }
         let allowed_end = self.0.allowed_end.load(Ordering::Relaxed);
         let Some(last) = last.filter(|last| last.index < allowed_end) else { return false };
         self.0.delayed_end.store(last.index + 1, Ordering::Relaxed);
