@@ -194,8 +194,8 @@ test("a backend that misbehaves gives no ack, and is named once for each change"
   const [client, acks] = [await site.connect(node, "7"), []];
   const ways = {
     "webhook.timeout": () => {},
-    "follow no redirect": (response) => response.writeHead(307, { location: site.backend.url }).end(),
-    "answers 429": (response) => response.writeHead(429).end(),
+    "do not follow redirects": (response) => response.writeHead(307, { location: site.backend.url }).end(),
+    "responds with 429": (response) => response.writeHead(429).end(),
     "request has failed": (response) => response.destroy(),
     "must be empty or a JSON object": (response) => response.end("<b>Warning</b>\nforged line"),
     "more than \\d+ bytes": (response) => response.end(Buffer.alloc(20 << 20, " ")),

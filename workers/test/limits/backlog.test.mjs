@@ -98,7 +98,7 @@ test("the backlog of the lost node's own client is skipped, and a warning counts
   socket.on("work", () => (work(), socket.conn.link.fail({ reason: "it was reset" })));
   link.send(["resumed", [1]], ...events(5));
   await relink();
-  const counts = warnings.calls.flatMap((call) => /before (\d+) events/.exec(call.arguments[0])?.[1] ?? []);
+  const counts = warnings.calls.flatMap((call) => /before (\d+) client events/.exec(call.arguments[0])?.[1] ?? []);
   assert.deepEqual([runs.length, counts, socket.connected], [1, ["4"], false]);
 });
 
