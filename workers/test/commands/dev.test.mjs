@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { prints } from "../lib/advice.mjs";
 import { ask, connect, next } from "../lib/clients.mjs";
-import { FLOTILLA, Process, path, until, within } from "../lib/cluster.mjs";
+import { FLOTILLA, Process, metricOf, path, until, within } from "../lib/cluster.mjs";
 import { launch } from "../lib/launch.mjs";
 import { printedWarnings } from "../lib/printed-warnings.mjs";
 import { rawWorker } from "../lib/raw-worker.mjs";
@@ -224,6 +224,12 @@ test("with --nodes, clients miss no emit when a node is killed, and that node st
   const status = async () => JSON.parse((await run(cwd, ["status", "--json", "--admin", admin])).output);
   const io = await serve(t, {}, { node: cluster });
   io.use((socket, proceed) => (socket.join("numbers"), proceed()));
+  // A client reconnects if its node does not know a worker yet, and the next node then gets it.
+  for (const { admin_port } of (await status()).members) {
+    const metric = (name) => metricOf({ addresses: { admin: `127.0.0.1:${admin_port}` } }, name);
+    const known = async () => (await metric("flotilla_workers")) + (await metric("flotilla_remote_workers"));
+    await until("the worker at each node", known);
+  }
   const heard = [];
   for (let count = 0; count < 3; count++) {
     const client = await connect(t, cluster.url, { transports: ["websocket"], reconnection: true });

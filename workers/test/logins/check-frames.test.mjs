@@ -39,7 +39,9 @@ async function goOffline(t, worker, node, namespace) {
   client.send("connect", namespace, {});
   const number = worker.sockets.get((await client.first("connect", namespace)).data.sid);
   await apply(worker, namespace, ["data", number, { kept: 1 }]);
-  worker.send(["ack", number, [], 0, 1]);
+  client.send("event", namespace, ["sync"], 0);
+  const [, , , , ack] = await worker.take("event", number);
+  worker.send(["ack", number, [], 0, ack]);
   await client.first("ack", namespace);
   client.close();
   await worker.take("disconnected", number);
