@@ -203,6 +203,21 @@ test("a function in cors also decides at the nodes, on every transport", async (
   }
 });
 
+test("a cors option that is assigned after the constructor decides, and sets the headers", async (t) => {
+  const io = await serve(t);
+  io.engine.opts.cors = { origin: (name, decide) => decide(name === "http://bad.test" ? new Error("no") : null, true) };
+  for (const url of [node.url, io.url]) {
+    for (const transport of ["polling", "websocket"]) {
+      const options = { transports: [transport], extraHeaders: { origin: "http://bad.test" } };
+      await assert.rejects(connect(t, url, options), { type: "TransportError" });
+    }
+    const { status, headers } = await fetch(`${url}/socket.io/${HANDSHAKE}`, {
+      headers: { origin: "http://good.test" },
+    });
+    assert.deepEqual([status, headers.get("access-control-allow-origin")], [200, "http://good.test"]);
+  }
+});
+
 test("options that differ are refused with TOML, and a node with this TOML agrees with them", async (t) => {
   const options = {
     path: "/live/",

@@ -247,8 +247,7 @@ class ClientProxy {
     };
     if (!runStack || !route.isDecidedHere) {
       // The option also covers the responses that no verdict shapes, such as 503 and those of a node of 0.2.0.
-      const { corsMiddleware = (_request, _response, next) => next() } = this.#worker.engine;
-      return void corsMiddleware(request, response, (error) => {
+      return void this.#worker.engine.corsMiddleware(request, response, (error) => {
         if (!error) return pass();
         response.writeHead(400, { "content-type": "application/json" }).end('{"code":3,"message":"Bad request"}');
       });

@@ -81,11 +81,16 @@ class Engine extends official.Engine {
   measuredCount = 0;
   /** The start of each URL that the HTTP server of Socket.IO passes to this engine. */
   prefix = "";
-  /** @type {Middleware | undefined} that of the option `cors` */
-  corsMiddleware;
+  /** @type {Middleware} applies the current value of the option `cors`, which the application can assign at any time */
+  corsMiddleware = (request, response, next) => (this.opts.cors ? this.#runCors(request, response, next) : next());
   /** The setting `engine.allow_eio3` of the linked node. */
   nodeAllowsEio3 = false;
   #generateId = super.generateId;
+  /** @type {Middleware} that of the package `cors` */
+  #runCors = new official.Engine({
+    cors: (request, done) => guardCors(this.opts.cors)(request, /** @type {any} */ (done)),
+    wsEngine: UpgradeAcceptor,
+  })["middlewares"][0];
   #proxy;
 
   /** @param {import("../handshakes/proxy").ClientProxy} proxy */
@@ -103,11 +108,9 @@ class Engine extends official.Engine {
    */
   configure(options) {
     const given = Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
-    const cors = given.cors && guardCors(given.cors);
-    const { opts, middlewares } = new official.Engine({ ...given, cors, wsEngine: UpgradeAcceptor });
+    const { opts } = new official.Engine({ ...given, wsEngine: UpgradeAcceptor });
     /** @type {Record<string, any>} */
-    this.opts = { ...opts, cors: given.cors ?? false };
-    [this.corsMiddleware] = middlewares;
+    this.opts = opts;
     this.prefix = this._computePath(options);
     this.init();
   }
@@ -139,7 +142,8 @@ class Engine extends official.Engine {
 
   /** @type {(request: IncomingMessage, response: ServerResponse, done: (error?: unknown) => void) => void} */
   _applyMiddlewares(request, response, done) {
-    const all = this.corsMiddleware ? [this.corsMiddleware, ...this.middlewares] : this.middlewares;
+    // Without any middleware, the official engine proceeds synchronously.
+    const all = this.opts.cors ? [this.corsMiddleware, ...this.middlewares] : this.middlewares;
     const proceed = (/** @type {unknown} */ error) => abortAtException(request, () => done(error));
     super._applyMiddlewares.call({ middlewares: all.map(guardMiddleware) }, request, response, proceed);
   }
