@@ -85,6 +85,7 @@ class Server extends official.Server {
     this.#replacesCluster = isOfApplication && !worker;
     if (worker) {
       worker.startByItself = (why) => worker.isStopped || this.#startByItself(why);
+      worker.onEnd = () => this.#readOldAdapter();
       noteServer(worker.startByItself);
       // The application may have read its `.env` file after it loaded this package.
       guardStart();

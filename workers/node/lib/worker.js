@@ -110,6 +110,8 @@ class Worker {
   server;
   /** @type {(why: string) => unknown} set by the server. A refusal ends the process */
   startByItself = () => undefined;
+  /** @type {() => void} set by the server. Runs when `isStarted` has become false, for any reason */
+  onEnd = () => {};
   /** @type {(type: number, data: unknown) => any} set by the server. Runs the reviver of its parser on a client's payload */
   revive = (_type, data) => data;
   /** @type {(() => boolean) | undefined} set for a framework that listens before its startup hooks have finished */
@@ -198,6 +200,7 @@ class Worker {
         stop.abort();
         this.#run = undefined;
         unwatchProcess(this);
+        this.onEnd();
         if (this.isStopped) this.#warnOfLosses();
         this.link?.closed.then(() => this.#endCalls());
         this.#endCalls();

@@ -73,14 +73,16 @@ test("a child of @socket.io/sticky takes the clients of the nodes and of the pri
       assert.equal(await ask(await connect(t, url, { transports }), "echo", 7), 7);
 });
 
-test("a child of @socket.io/sticky hands over and exits at worker.disconnect()", async (t) => {
-  const cluster = await startCluster(t, 1);
-  const app = launch(t, ["node", "--require", REGISTER, "sticky.js"], {}, cluster);
-  const clients = [await connect(t, cluster.nodes[0].url), await connect(t, await app.url())];
-  await Promise.all([...clients.map((client) => next(client, "disconnect")), app.child.kill("SIGUSR2")]);
-  await app.says(/the child has ended with 0/);
-  await untilWorkers(cluster.nodes, 0);
-});
+for (const [adapter, env] of Object.entries({ "without an adapter": {}, "with an adapter": { HEARTBEATS: "1" } })) {
+  test(`a child of @socket.io/sticky hands over and exits at worker.disconnect(), ${adapter}`, async (t) => {
+    const cluster = await startCluster(t, 1);
+    const app = launch(t, ["node", "--require", REGISTER, "sticky.js"], env, cluster);
+    const clients = [await connect(t, cluster.nodes[0].url), await connect(t, await app.url())];
+    await Promise.all([...clients.map((client) => next(client, "disconnect")), app.child.kill("SIGUSR2")]);
+    await app.says(/the child has ended with 0/);
+    await untilWorkers(cluster.nodes, 0);
+  });
+}
 
 test("another child process goes on when its parent disconnects", async (t) => {
   const cluster = await startCluster(t, 1);

@@ -54,13 +54,16 @@ class ReadingAdapter extends BridgedAdapter {
     if (!emptyNamespaces.has(namespace)) this.readOldAdapter();
   }
 
-  /** Does nothing until the worker has started, so a job that imports the application does not subscribe. */
+  /**
+   * Runs the application's adapter only while the worker runs. A job that imports the application does not subscribe,
+   * and the adapter's timers do not keep a stopped worker alive.
+   */
   readOldAdapter() {
-    const { isStarted, oldAdapter } = this.#worker;
-    if (!isStarted || !oldAdapter || oldAdapter === this.#OldAdapter) return;
+    const OldAdapter = this.#worker.isStarted ? this.#worker.oldAdapter : undefined;
+    if (OldAdapter === this.#OldAdapter) return;
     this.close();
-    this.#OldAdapter = oldAdapter;
-    this.#subscribe(oldAdapter).catch(warnOfFailure);
+    this.#OldAdapter = OldAdapter;
+    if (OldAdapter) this.#subscribe(OldAdapter).catch(warnOfFailure);
   }
 
   /** @param {unknown} OldAdapter */

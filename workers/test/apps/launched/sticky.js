@@ -13,6 +13,13 @@ if (cluster.isPrimary) {
   process.on("SIGUSR2", () => child.disconnect());
 } else {
   const io = require("socket.io")(http);
+  // Like @socket.io/cluster-adapter, this adapter has a timer that keeps the process alive.
+  if (process.env.HEARTBEATS) {
+    const { ClusterAdapterWithHeartbeat } = require("socket.io-adapter");
+    io.adapter(function (namespace) {
+      return new ClusterAdapterWithHeartbeat(namespace, {});
+    });
+  }
   setupWorker(io);
   io.on("connection", (socket) => socket.on("echo", (text, ack) => ack(text)));
   process.send("ready");
