@@ -105,6 +105,8 @@ class Worker {
   /** @type {string | undefined} the Redis key of the application's adapter */
   channel;
   workerCount = 1;
+  /** The calls of `members()` that have no result yet. */
+  memberReads = 0;
   hasOutgoingListeners = false;
   /** @type {any} the Socket.IO server, whose private methods have no types */
   server;
@@ -267,7 +269,7 @@ class Worker {
     const lastAnswer = this.jobCalls.noteStart();
     if (lastAnswer) await lastAnswer;
     // A startup hook that waits for the cluster would never finish without a link.
-    const waitsForCluster = () => this.fetches.size > 0 || this.questions.size > 0;
+    const waitsForCluster = () => this.fetches.size > 0 || this.questions.size > 0 || this.memberReads > 0;
     while (this.isApplicationReady?.() === false && !waitsForCluster() && !signal.aborted) await delay(READY_CHECK_MS);
     for (let waited = 0; keepsAdapter && !this.oldAdapter && !signal.aborted; waited += 50) {
       if (waited >= ADAPTER_WAIT_MS) throw new Error(NO_ADAPTER);

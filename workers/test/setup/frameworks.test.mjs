@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ask, connect, next, open } from "../lib/clients.mjs";
-import { path, startCluster, until, within } from "../lib/cluster.mjs";
+import { path, startCluster, until, untilWorkers, within } from "../lib/cluster.mjs";
 
 const FEATHERS_SERVICES = { login: "logins", note: "notes" };
 
@@ -32,7 +32,7 @@ const FRAMEWORKS = {
 };
 
 test("a NestJS gateway with its own port gets no clients until the startup hooks have finished", async (t) => {
-  const cluster = await startCluster(t, 1);
+  const cluster = await startCluster(t, 1, { "presence.rooms": '["doc:*"]' });
   const [node] = cluster.nodes;
   const start = async (env) => {
     const port = (await cluster.reserve()).split(":").at(-1);
@@ -41,8 +41,12 @@ test("a NestJS gateway with its own port gets no clients until the startup hooks
   };
   const starting = await start();
   await starting.until("its port", () => starting.output.includes("becomes a worker"));
-  // This worker starts later, so the first one would have linked by now. Its own hook needs a link.
-  const fetching = await start({ FETCHES: "1" });
+  // These workers start later, so the first one would have linked by now. Their own hooks need a link.
+  const listing = await start({ QUERY: "members" });
+  await listing.until("the end of its hooks", () => /^ready$/m.test(listing.output));
+  await listing.stop("SIGTERM");
+  await untilWorkers([node], 0);
+  const fetching = await start({ QUERY: "fetchSockets" });
   await fetching.until("the end of its hooks", () => /^ready$/m.test(fetching.output));
   assert.equal(await node.metric("flotilla_workers"), 1);
   assert.equal(await ask(await connect(t, node.url), "who"), fetching.pid);

@@ -46,12 +46,17 @@ function askOnce({ link, questions }, target, timeoutMs) {
 async function readMembers(worker, namespace, rooms, timeoutMs = ATTEMPT_MS) {
   const target = JSON.stringify(["members", namespace, roomNames(rooms)]).slice(0, -1);
   const deadline = performance.now() + timeoutMs;
-  do {
-    if (worker.isStopped && !worker.link) throw failure("members: the server has stopped", "Unreachable");
-    const members = await askOnce(worker, target, Math.max(deadline - performance.now(), 1));
-    if (members) return members;
-    await delay(RETRY_PAUSE_MS);
-  } while (performance.now() < deadline);
+  worker.memberReads += 1;
+  try {
+    do {
+      if (worker.isStopped && !worker.link) throw failure("members: the server has stopped", "Unreachable");
+      const members = await askOnce(worker, target, Math.max(deadline - performance.now(), 1));
+      if (members) return members;
+      await delay(RETRY_PAUSE_MS);
+    } while (performance.now() < deadline);
+  } finally {
+    worker.memberReads -= 1;
+  }
   const cause = worker.isStarted
     ? `no node has answered in ${timeoutMs} ms`
     : "the server has not started. Call listen() or io.start()";

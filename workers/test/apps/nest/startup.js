@@ -1,4 +1,4 @@
-// A gateway of NestJS with its own port. Its startup hook waits for SIGUSR2, or with FETCHES for the cluster's sockets.
+// A gateway of NestJS with its own port. Its startup hook waits for SIGUSR2, or for the query that QUERY names.
 "use strict";
 
 require("reflect-metadata");
@@ -13,7 +13,8 @@ const released = once(process, "SIGUSR2");
 
 class Slow {
   async onModuleInit() {
-    await (process.env.FETCHES ? this.server.fetchSockets() : released);
+    const { QUERY } = process.env;
+    await (QUERY ? this.server.in("doc:7")[QUERY]() : released);
   }
 
   who() {
