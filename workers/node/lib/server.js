@@ -18,6 +18,7 @@ const { isChosenServer, readOptions, role } = require("./options");
 const { checkAdapter } = require("./adapters/own-adapter");
 const { checkParser, createReviver } = require("./process/parsers");
 const { ReadingAdapter } = require("./adapters/reading-adapter");
+const { noteAdapter } = require("./adapters/redis-key");
 const { filteringAdapters } = require("./data/session-api");
 const { ensureTestNode } = require("./process/test-node");
 const { guardStart } = require("./process/shutdown");
@@ -114,6 +115,7 @@ class Server extends official.Server {
     } else {
       warnOfRedisMembers(ClusterAdapter.prototype);
       noteReadAdapter();
+      noteAdapter(args[0], this.sockets);
       this.#readOldAdapter();
     }
     return this;

@@ -130,6 +130,39 @@ test("the Redis emitter stays on Redis without a cluster and during a migration,
   assert.match(await runRedisJob(t, { FLOTILLA_URL }), /^Error: .*redis-emitter.*Set FLOTILLA_PUSH_URL/m);
 });
 
+test("an emitter with another key than the process's Redis adapter reaches no client of the cluster", async (t) => {
+  const cluster = await startCluster(t, 1, { "push.address": "127.0.0.1:0" });
+  const [node] = cluster.nodes;
+  const [client] = await pair(t, await serve(t, cluster), node.url);
+  const heard = [];
+  client.onAny((event) => heard.push(event));
+  const code = `
+    const { Emitter } = require("@socket.io/redis-emitter");
+    const redis = { on() {}, subscribe() {}, psubscribe: () => console.log("subscribed"), publish: (channel) => console.log(channel) };
+    const early = new Emitter(redis, { key: "staff" });
+    const io = require("socket.io")({ adapter: require("@socket.io/redis-adapter").createAdapter(redis, redis, { key: "shop" }) });
+    early.emit("secret");
+    early.of("/a").volatile.emit("secret");
+    new Emitter(redis).to("all").emit("secret");
+    try {
+      if (process.env.FLOTILLA_URL) new (require("@flotilla/socket.io/emitter").Emitter)(redis, { key: "staff" }).emit("secret");
+    } catch (error) {
+      console.error(error.message);
+    }
+    new Emitter(redis, { key: "shop" }).emit("sale");`;
+  const run = (env) => outputOf(launch(t, ["node", "--require", REGISTER, "--eval", code], env));
+  const redisCalls = (output) => output.match(/^(subscribed|\S+#)$/gm);
+  const others = ["staff#/#", "staff#/a#", "socket.io#/#all#"];
+  assert.deepEqual(redisCalls(await run({})), ["subscribed", ...others, "shop#/#"], "the official server");
+
+  const output = await run({ FLOTILLA_URL: node.workersUrl, FLOTILLA_PUSH_URL: `http://${node.addresses.push}` });
+  assert.deepEqual(redisCalls(output), others, output);
+  assert.match(output, /so the emitter publishes to Redis/);
+  assert.match(output, /import it from @socket.io\/redis-emitter/);
+  await until("the emit with the adapter's key", () => heard.length > 0);
+  assert.deepEqual(heard, ["sale"]);
+});
+
 test("under register, a Redis emitter with a second key throws, because it would reach the same clients", async (t) => {
   const code = `const { Emitter } = require("@socket.io/redis-emitter");
     for (const key of ["shop", "shop", "blog"]) new Emitter({}, { key }).of("/a");`;

@@ -148,29 +148,38 @@ function guardStreamsAdapters() {
 /**
  * @param {any} OldAdapter the argument of `io.adapter()`, which is usually a function that hides its clients
  * @param {object} namespace
+ * @param {(adapter: any) => void} prepare gets each adapter whose constructor has just begun
  */
-function createSubscriber(OldAdapter, namespace) {
+function constructAdapter(OldAdapter, namespace, prepare) {
   // Each adapter is an EventEmitter, so this hook is the first code that sees the new object.
   /** @type {any} */
   const emitters = EventEmitter;
   const { init } = emitters;
   emitters.init = function (/** @type {unknown[]} */ ...args) {
-    if (this.broadcast) {
-      guardClients(this);
-      muteHeartbeatAdapter(this);
-    }
+    if (this.broadcast) prepare(this);
     return init.apply(this, args);
   };
   try {
-    const adapter = new OldAdapter(namespace);
-    if (adapter.constructor.name === "RedisStreamsAdapter") {
-      guardStreamsAdapters();
-      streamReaders.add(adapter.uid);
-    }
-    return adapter;
+    return new OldAdapter(namespace);
   } finally {
     emitters.init = init;
   }
 }
 
-module.exports = { createSubscriber, warnOfFailure };
+/**
+ * @param {unknown} OldAdapter the argument of `io.adapter()`
+ * @param {object} namespace
+ */
+function createSubscriber(OldAdapter, namespace) {
+  const adapter = constructAdapter(OldAdapter, namespace, (created) => {
+    guardClients(created);
+    muteHeartbeatAdapter(created);
+  });
+  if (adapter.constructor.name === "RedisStreamsAdapter") {
+    guardStreamsAdapters();
+    streamReaders.add(adapter.uid);
+  }
+  return adapter;
+}
+
+module.exports = { constructAdapter, createSubscriber, warnOfFailure };

@@ -3,11 +3,14 @@
 
 const { runLocally } = require("./local-servers");
 const { variable } = require("../options");
+const { isKeyOfOtherApplication } = require("../adapters/redis-key");
 const { ensureTestNode } = require("../process/test-node");
 const { PushClient, readPushOptions } = require("./push-client");
 const { PushQueue } = require("./push-queue");
 
 class CallRoute {
+  /** @type {string | undefined} the option `key` of an emitter that was written for Redis */
+  redisKey;
   #options;
   /** @type {PushQueue | undefined} */
   #queue;
@@ -34,6 +37,11 @@ class CallRoute {
    * @returns {Promise<any>}
    */
   add(request) {
+    if (this.redisKey && isKeyOfOtherApplication(this.redisKey))
+      throw new Error(
+        `An emitter has the key "${this.redisKey}", and your Redis adapter has a different key, but the emitter would reach this cluster's clients. ` +
+          "If it is meant for another application, import it from @socket.io/redis-emitter. Otherwise, remove its key",
+      );
     this.#connect();
     if (this.#queue) return this.#queue.add(request);
     const answer = runLocally(request.name, request.body, request.key);

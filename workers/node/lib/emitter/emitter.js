@@ -38,7 +38,7 @@ function checkRedisOptions(options) {
     printOnce(
       "emitter key",
       "The Redis emitter's option key has no effect: this emitter reaches all clients of the cluster at FLOTILLA_PUSH_URL. " +
-        "Give each application its own cluster, or its own namespaces, and remove the option",
+        "Give each application its own cluster, or its own namespaces",
     );
   if (options?.parser)
     printOnce(
@@ -217,7 +217,7 @@ class Emitter extends BroadcastOperator {
 
   /**
    * @param {any} [options] or the Redis client of the Redis emitter, which is ignored with its options
-   * @param {unknown} [redisOptions]
+   * @param {{ key?: string }} [redisOptions]
    */
   constructor(options = {}, redisOptions, namespace = "/") {
     const isRedis = typeof options?.publish === "function";
@@ -229,7 +229,10 @@ class Emitter extends BroadcastOperator {
     this.#route = route;
     this.nsp = nsp;
     if (isRedis || redisOptions) checkRedisOptions(redisOptions);
-    if (isRedis) redisClients.set(route, options);
+    if (isRedis) {
+      redisClients.set(route, options);
+      route.redisKey = redisOptions?.key;
+    }
     // Not enumerable, because a logged emitter would show the client's password.
     if (redisClients.has(route))
       Object.defineProperty(this, "redisClient", {

@@ -4,7 +4,9 @@
 const { Emitter: ClusterEmitter, checkRedisOptions } = require("./emitter");
 const { hasLeftRedis } = require("../adapters/old-senders");
 const { variable } = require("../options");
+const { isKeyOfOtherApplication } = require("../adapters/redis-key");
 const { ensureTestNode } = require("../process/test-node");
+const { printOnce } = require("../warnings");
 
 const NO_PUSH_URL =
   "Under register, @socket.io/redis-emitter sends to the cluster. Set FLOTILLA_PUSH_URL to the push.address of one or more nodes, " +
@@ -25,17 +27,25 @@ const METHODS = /** @type {const} */ ([
 /** @type {ClusterEmitter | undefined} Applications create an emitter for each call, and expect one order. */
 let sharedEmitter;
 
-/** @type {string | undefined} the option `key` of the first emitter */
+/** @type {string | undefined} the option `key` of the first emitter that sends to the cluster */
 let firstKey;
 
-/** @param {any} options */
-function checkKey(options) {
-  const key = options?.key || "socket.io";
-  firstKey ??= key;
+/** @param {string} key */
+function checkKey(key) {
+  if (firstKey === undefined || isKeyOfOtherApplication(firstKey)) firstKey = key;
   if (key === firstKey) return;
   throw new Error(
     `Two Redis emitters have the keys "${firstKey}" and "${key}", but both would reach the same clients. ` +
       "Give each application its own cluster, and use new Emitter({ url }) of @flotilla/socket.io/emitter for each",
+  );
+}
+
+/** @param {string} key */
+function warnOfOtherKey(key) {
+  printOnce(
+    "other emitter key",
+    `A Redis emitter has the key "${key}", and your Redis adapter has a different key, so the emitter publishes to Redis ` +
+      "and reaches no client of this cluster. If it is meant for these clients, give it the adapter's key",
   );
 }
 
@@ -52,22 +62,30 @@ function clusterEmitterOf(namespace) {
  */
 function replacementOf(RedisEmitter) {
   return class Emitter extends RedisEmitter {
-    /** @type {any} nothing while Redis carries the calls */
-    #cluster;
+    /** @type {any} nothing if Redis carries all calls */
+    #clusterEmitter;
+    #key;
     #options;
 
     /**
      * @param {unknown} client
-     * @param {unknown} [options]
+     * @param {{ key?: string }} [options]
      */
     constructor(client, options, namespace = "/") {
       super(client, options, namespace);
       this.#options = options;
+      this.#key = options?.key || "socket.io";
       ensureTestNode();
-      if (!hasLeftRedis()) return;
-      this.#cluster = clusterEmitterOf(namespace);
-      checkKey(options);
-      checkRedisOptions(options);
+      if (!hasLeftRedis() || isKeyOfOtherApplication(this.#key)) return;
+      this.#clusterEmitter = clusterEmitterOf(namespace);
+      checkKey(this.#key);
+    }
+
+    /** @returns {any} nothing if Redis must carry the next call */
+    #chooseCluster() {
+      if (isKeyOfOtherApplication(this.#key)) return warnOfOtherKey(this.#key);
+      if (this.#clusterEmitter) checkRedisOptions(this.#options);
+      return this.#clusterEmitter;
     }
 
     /** @param {string} namespace */
@@ -76,17 +94,18 @@ function replacementOf(RedisEmitter) {
     }
 
     get volatile() {
-      return this.#cluster ? this.#cluster.volatile : super.volatile;
+      return this.#chooseCluster()?.volatile ?? super.volatile;
     }
 
     async flush() {
-      await this.#cluster?.flush();
+      await this.#clusterEmitter?.flush();
     }
 
     static {
       for (const name of METHODS) {
         this.prototype[name] = function (/** @type {unknown[]} */ ...args) {
-          return this.#cluster ? this.#cluster[name](...args) : RedisEmitter.prototype[name].apply(this, args);
+          const cluster = this.#chooseCluster();
+          return cluster ? cluster[name](...args) : RedisEmitter.prototype[name].apply(this, args);
         };
       }
     }
