@@ -295,6 +295,22 @@ test("a path in FLOTILLA_URL is that of a proxy, and is dropped if the node itse
     await serve(t, { flotilla: { url } });
 });
 
+test("another worker sees what a connection handler wrote into the handshake, also after a wait", async (t) => {
+  const io = await serve(t);
+  const { promise: lookup, resolve } = Promise.withResolvers();
+  io.on("connection", async ({ handshake }) => {
+    handshake.auth.name = "ann";
+    handshake.team = await lookup;
+  });
+  const [client] = await connected(t, io, node.url);
+  const other = await serve(t);
+  const fetchHandshake = async () => (await other.in(client.id).fetchSockets())[0].handshake;
+  assert.equal((await fetchHandshake()).auth.name, "ann");
+  resolve(7);
+  await until("the later change", async () => (await fetchHandshake()).team === 7);
+  assert.equal((await fetchHandshake()).auth.name, "ann");
+});
+
 test("another worker sees what middleware wrote into the handshake, and socket.data stays clean", async (t) => {
   const io = await serve(t);
   io.use((socket, proceed) => {

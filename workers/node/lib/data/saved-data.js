@@ -14,7 +14,7 @@ const TYPES_BYTES = `"${NOTES_KEY}":{"types":[]},`.length;
 
 /**
  * @typedef {object} Notes
- * @property {object} [handshake] the fields of the handshake that middleware has changed
+ * @property {object} [handshake] the fields of the handshake that middleware or `connection` handlers have changed
  * @property {string} [connection] the connection on which a worker has served the socket
  * @property {boolean} [isConnecting] whether the first run of the `connection` handlers is unfinished
  * @property {boolean} [isPartial] whether only the socket's worker has the whole data and handshake, so that a fetch must ask it

@@ -1,4 +1,4 @@
-// Finds what middleware writes into `socket.handshake`, so that `fetchSockets()` shows it in other workers.
+// Finds what middleware and `connection` handlers write into `socket.handshake`, so that `fetchSockets()` shows it in other workers.
 "use strict";
 
 /** @typedef {Record<string, any>} Handshake */
@@ -12,11 +12,14 @@ const haveSameEntries = (one, other) =>
 
 /**
  * @param {Handshake} handshake
- * @returns {() => Handshake | undefined} gives the fields that have changed since, as far as they are JSON
+ * @returns {() => Handshake | undefined} gives all fields that have changed since, as far as they are JSON, or nothing if
+ *   they are the same as at its last call
  */
 function watchHandshake(handshake) {
   const before = { ...handshake };
   for (const key of NESTED) before[key] = { ...handshake[key] };
+  /** @type {string | undefined} */
+  let reported;
   return () => {
     /** @type {Handshake | undefined} */
     let changes;
@@ -30,7 +33,11 @@ function watchHandshake(handshake) {
         // A value that is no JSON stays in this worker.
       }
     }
-    return changes;
+    if (!changes && !reported) return undefined;
+    const text = JSON.stringify(changes ?? {});
+    if (text === reported) return undefined;
+    reported = text;
+    return changes ?? {};
   };
 }
 

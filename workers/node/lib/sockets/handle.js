@@ -46,6 +46,8 @@ class SocketHandle {
   socket;
   /** @type {number | undefined} of the end */
   cause;
+  /** @type {(() => object | undefined) | undefined} the result of `watchHandshake`, until the `connection` handlers have returned */
+  findHandshakeChanges;
   /** Whether its `connection` handlers have started here. */
   wasServed = false;
   /** Whether calls need the socket's name, because the node may have forgotten its number. */
@@ -244,6 +246,12 @@ class SocketHandle {
     this.dispatcher.adoptions.noteLogin(this);
     this.connection.backpressure?.watch(this);
     if (this.#canRecover) this.addNotes({ connection: this.connection.id });
+  }
+
+  /** Lets `fetchSockets()` in other workers show what the application has written into `socket.handshake`. */
+  saveHandshake() {
+    const handshake = this.hasEnded ? undefined : this.findHandshakeChanges?.();
+    if (handshake) this.addNotes({ handshake });
   }
 
   /** @param {import("../data/saved-data").Notes} notes */

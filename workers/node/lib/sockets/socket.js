@@ -238,6 +238,7 @@ function createSocket(namespace, client, auth) {
   // Behind a trusted proxy, only the node knows the client's scheme.
   Object.assign(socket.handshake, { issued, time: String(new Date(issued)), secure: Boolean(secure) });
   handle.socket = socket;
+  handle.findHandshakeChanges = watchHandshake(socket.handshake);
   handle.dispatcher.adoptions.replaceTimeout(handle);
   namespace.adapter.register(handle);
   return socket;
@@ -248,12 +249,15 @@ async function followHandlers(handle) {
   // If this worker dies in the first run, the next worker must not drop the joins that are still missing.
   const isNoted = handle.origin !== Origin.TAKEN_OVER && handle.worker.options.handover === "seamless";
   const handlers = handle.phaseHandlers(HANDLER_WAIT_MS);
+  handle.saveHandshake();
   if (handlers) {
     if (isNoted) handle.addNotes({ isConnecting: true });
     await handlers;
+    handle.saveHandshake();
     if (isNoted) handle.addNotes({ isConnecting: undefined });
     handle.hasClearedNote = isNoted && !handle.hasEnded;
   }
+  handle.findHandshakeChanges = undefined;
   if (handle.origin === Origin.NEW) return;
   // The verdict asks for the client's events. Many applications look something up before they call `socket.on`.
   const { socket } = handle;
@@ -280,11 +284,9 @@ function hookNamespace(namespace) {
   namespace.run = (socket, proceed) => {
     const handle = handleOf(socket);
     socket.recovered = handle.recovered;
-    const findChanges = namespace._fns.length > 0 ? watchHandshake(socket.handshake) : undefined;
     /** @param {Error | undefined} error */
     const decide = (error) => {
-      const handshake = error ? undefined : findChanges?.();
-      if (handshake) handle.addNotes({ handshake });
+      if (!error && namespace._fns.length > 0) handle.saveHandshake();
       if (!error && !handle.hasEnded) socket._adoptId();
       handle.decide(error, proceed);
     };
