@@ -142,11 +142,27 @@ test("a server that has not started", async (t) => {
     });
   }
 
+  await t.test("throws at the first call of a job without the port", async (t) => {
+    const { exit, output } = await run(t, `${FIVE_EMITS} process.exit(7);`, {
+      FLOTILLA_PUSH_URL: "",
+      FLOTILLA_ROLE: "job",
+    });
+    assert.equal(exit, 1);
+    assert.match(output, /^Error: This call would reach nobody.*Set FLOTILLA_PUSH_URL/m);
+  });
+
+  await t.test("warns of calls that wait long without the port, and sends them if it starts after all", async (t) => {
+    // This timer is created after the package's timer, with the same delay.
+    const code = `${FIVE_EMITS} setTimeout(() => io.start().then(() => io.close()), 10_000);`;
+    const { reports, exit, output } = await run(t, code, { FLOTILLA_PUSH_URL: "" });
+    assert.deepEqual([reports, exit], [FIVE, 0]);
+    assert.match(output, /Calls have waited 10 s .*set FLOTILLA_PUSH_URL/);
+  });
+
   const exitAtOnce = `${FIVE_EMITS} process.exit(7);`;
   const endLater = `${FIVE_EMITS} process.exitCode = 7;`;
   for (const [when, code, env, cure] of [
     ["without the port", endLater, { FLOTILLA_PUSH_URL: "" }, /set FLOTILLA_PUSH_URL/],
-    ["as a job without the port", exitAtOnce, { FLOTILLA_PUSH_URL: "", FLOTILLA_ROLE: "job" }, /set FLOTILLA_PUSH_URL/],
     ["as a worker", exitAtOnce, { FLOTILLA_ROLE: "worker" }, /Await io.start/],
     ["with local emits", endLater, { FLOTILLA_STANDBY_EMITS: "local" }, /Await io.start/],
     ["at process.exit()", exitAtOnce, { FLOTILLA_PUSH_URL: unreachable }, /Await io.close/],

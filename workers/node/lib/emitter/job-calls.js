@@ -5,13 +5,15 @@ const { Kind } = require("../calls/outbound");
 const { role, variable } = require("../options");
 const { PushClient } = require("./push-client");
 const { PushQueue } = require("./push-queue");
-const { atMost } = require("../timers");
-const { warn, warnNow, warnOnce } = require("../warnings");
+const { atMost, setTimeout } = require("../timers");
+const { printOnce, warn, warnNow, warnOnce } = require("../warnings");
 
 /** @typedef {[string, readonly Buffer[]]} Frame with its attachments */
 
 /** How long a server that starts waits for the answer to a request that has left, so that its calls stay in order. */
 const LAST_ANSWER_MS = 500;
+/** After this time, held calls cause a warning. A slow start is not a fault, so the calls stay held. */
+const HELD_WARNING_MS = 10_000;
 /** Of the frame `emit`. */
 const VOLATILE = 1;
 const CHANGES = { sockets_join: "join", sockets_leave: "leave", sockets_disconnect: "disconnect" };
@@ -19,6 +21,10 @@ const CHANGES = { sockets_join: "join", sockets_leave: "leave", sockets_disconne
 const JOB_EMITS =
   "A broadcast reaches nobody, because FLOTILLA_ROLE is job. A job emits with @flotilla/socket.io/emitter";
 const NO_PUSH_FIX = "In a job, set FLOTILLA_PUSH_URL, or use @flotilla/socket.io/emitter. Otherwise, await io.start()";
+const JOB_WITHOUT_URL =
+  "This call would reach nobody, because FLOTILLA_ROLE is job and FLOTILLA_PUSH_URL is not set. " +
+  "Set FLOTILLA_PUSH_URL to the push.address of one or more nodes, such as http://10.0.0.1:7001";
+const STILL_HELD = `Calls have waited ${HELD_WARNING_MS / 1000} s for a Socket.IO server to start, and reach nobody until it does. ${NO_PUSH_FIX}`;
 const NO_START_FIX = "Await io.start() before the calls. In a job, use @flotilla/socket.io/emitter";
 const NEEDS_LINK_FIX = "Acks, fetchSockets() and serverSideEmit() need a worker, so await io.start() before them";
 const EARLY_EXIT_FIX = "Await io.close() before process.exit()";
@@ -64,6 +70,7 @@ class JobCalls {
   #mayHaveLostCall = false;
   /** @type {string | undefined} why the last call has not reached the HTTP API */
   #failure;
+  #hasScheduledWarning = false;
   #worker;
 
   /** @param {import("../worker").Worker} worker */
@@ -77,10 +84,13 @@ class JobCalls {
     return keepsAdapter || standbyEmits === "local" || role() === "worker";
   }
 
+  get #needsHttpApi() {
+    return !this.#hasStarted && !this.#worker.isStopped && !this.#isExempt;
+  }
+
   /** Whether calls go to the HTTP API now. */
   get isSending() {
-    if (this.#hasStarted || this.#worker.isStopped || this.#isExempt) return false;
-    return variable("FLOTILLA_PUSH_URL") !== undefined;
+    return this.#needsHttpApi && variable("FLOTILLA_PUSH_URL") !== undefined;
   }
 
   /** @type {(frame: string, attachments: readonly Buffer[], kind: number) => boolean} Takes each call that has no link. */
@@ -94,6 +104,7 @@ class JobCalls {
         else if (!worker.outbound.hold(frame, attachments, kind, undefined, this.#returned++)) this.#dropped += 1;
       };
       if (this.#post([frame, attachments], takeBack)) return true;
+      if (this.#needsHttpApi && !this.isSending) this.#reportMissingUrl();
     }
     if (role() === "job") warnOnce("job", JOB_EMITS);
     else if (worker.isStopped) worker.warnOfLostCall();
@@ -101,6 +112,14 @@ class JobCalls {
     if (!isHeld) this.#dropped += 1;
     if (!isHeld || !worker.isStopped) this.noteWaiting();
     return isHeld;
+  }
+
+  /** A queue consumer never exits, so the report at the exit would not reveal its lost calls. */
+  #reportMissingUrl() {
+    if (role() === "job") throw new Error(JOB_WITHOUT_URL);
+    if (this.#hasScheduledWarning) return;
+    this.#hasScheduledWarning = true;
+    setTimeout(() => this.#needsHttpApi && printOnce("held calls", STILL_HELD), HELD_WARNING_MS).unref();
   }
 
   /**
