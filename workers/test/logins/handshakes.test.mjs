@@ -8,7 +8,7 @@ import { promisify } from "node:util";
 import { Server } from "@flotilla/socket.io";
 import session from "express-session";
 import { next } from "../lib/clients.mjs";
-import { startCluster } from "../lib/cluster.mjs";
+import { startCluster, until } from "../lib/cluster.mjs";
 import { connected, serve } from "../lib/servers.mjs";
 
 const BALANCED = { "x-forwarded-for": "203.0.113.9", "x-forwarded-proto": "https" };
@@ -140,6 +140,21 @@ test("the end of a handshake's response", async (t) => {
       assert.ok(decodeURIComponent(cookies.get("connect.sid").value).includes(request.sessionID));
       assert.deepEqual([statuses.splice(0), await countSessions(store)], [[200], index + 1]);
     }
+  });
+
+  await t.test("does not save a guest's session again at a handover", async (t) => {
+    const cluster = await startCluster(t, 1);
+    const store = new session.MemoryStore();
+    const first = await serve(t, cluster);
+    const statuses = useSession(first, store);
+    const [client] = await connected(t, first, cluster.nodes[0].url, { transports: ["polling"] });
+    const second = await serve(t, cluster);
+    const later = useSession(second, store);
+    const onClose = t.mock.fn();
+    second.engine.use((_request, response, next) => (response.on("close", onClose), next()));
+    await first.close();
+    await until("the handover", () => second.sockets.sockets.has(client.id));
+    assert.deepEqual([statuses, later, await countSessions(store), onClose.mock.callCount()], [[200], [], 1, 1]);
   });
 
   await t.test("comes with a refusal, too", async (t) => {

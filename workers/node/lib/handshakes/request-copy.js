@@ -115,13 +115,20 @@ class RequestCopy {
     response.assignSocket(/** @type {any} */ (this.#stream));
     response.on("finish", () => {
       this.#settle();
-      // An HTTP server does the same after each response.
-      response.detachSocket(/** @type {any} */ (this.#stream));
-      this.request.resume();
-      queueMicrotask(() => response.emit("close"));
+      this.#closeResponse(response);
     });
     if (this.#server) this.#server.emit("request", this.request, response);
     else this.#engine.handleRequest(this.request, response);
+  }
+
+  /**
+   * An HTTP server does the same after each response.
+   * @param {ServerResponse} response
+   */
+  #closeResponse(response) {
+    response.detachSocket(/** @type {any} */ (this.#stream));
+    this.request.resume();
+    queueMicrotask(() => response.emit("close"));
   }
 
   /** @param {Buffer} bytes that the application has written to the stream */
@@ -152,9 +159,14 @@ class RequestCopy {
     const { headers, body } = await lastStep(this.#id);
     if (response.headersSent) return void response.end();
     this.#isAccepted = true;
+    if (this.isStored && this.#response) {
+      // No client gets this response. At its end, session middleware would save a new session for a guest.
+      this.#settle({ status: 200, headers: [], body: NO_BODY });
+      return this.#closeResponse(this.#response);
+    }
     response.writeHead(200, headers);
     response.end(body);
-    // Without a wait for `finish`, a connection after a handover is ready within the tick of its frame.
+    // This saves the wait for `finish`.
     if (this.#response?.writableEnded) this.#settle();
   }
 
