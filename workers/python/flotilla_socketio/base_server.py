@@ -1,6 +1,7 @@
 """What the servers for asyncio and for threads share."""
 
 import asyncio
+import contextlib
 import inspect
 import time
 from collections.abc import Awaitable, Callable
@@ -14,7 +15,7 @@ from flotilla_worker.emitter.batch import Batch
 
 from .adapters.bridged_manager import is_queue
 from .adapters.kept_manager import KeptManager
-from .adapters.queues import ManagerMembers, attach
+from .adapters.queues import ManagerMembers, attach, has_other_channel
 from .adapters.replaced_manager import check_manager, route_calls, show_through
 from .calls import local_servers
 from .calls.bridge import Bridge, Runner
@@ -58,6 +59,7 @@ class BaseServer:
 
     _emitter: Emitter | None = None
     _given_manager: object = None
+    _write_only_manager: Any = None
     # Without a cluster: the event loop in which the last client has connected.
     _loop_of_clients: asyncio.AbstractEventLoop | None = None
 
@@ -88,6 +90,8 @@ class BaseServer:
         if is_kept_emitter(manager):
             return True
         local_servers.servers[self] = {}
+        if getattr(manager, "write_only", False):
+            self._write_only_manager = manager
         emitter = manager.blocking if isinstance(manager, AsyncEmitter) else manager
         if isinstance(emitter, Emitter):
             self._emitter = emitter
@@ -113,11 +117,22 @@ class BaseServer:
         """A process that imports the application but serves nobody, such as a task queue, has no link."""
         if self.bridge and self.bridge.is_started:
             return None
+        if self._write_only_manager and has_other_channel(self._write_only_manager):
+            self._use_queue(self._write_only_manager)
         two_servers.check_use(self)
         if self.bridge and not self._emitter:
             unsent_calls.watch_exit()
             self.bridge.warn_once("push", "an emit waits for the start of the server. In a job, set FLOTILLA_PUSH_URL")
         return self._emitter
+
+    def _use_queue(self, given: Any) -> None:
+        """Leaves all further calls to python-socketio, which publishes them through the write-only manager."""
+        manager = given._original if isinstance(given, ManagerMembers) else given
+        manager.set_server(self)
+        with contextlib.suppress(ValueError):
+            process.servers.remove(self)
+        # One update, because another thread may emit meanwhile.
+        vars(self).update(manager=manager, bridge=None, _emitter=None, _write_only_manager=None)
 
     def _own_sockets(self, namespace: str | None, rooms: object, skip: object, session: Filter) -> list[str]:
         """Applies a filter without a cluster."""

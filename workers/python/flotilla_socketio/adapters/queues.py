@@ -12,6 +12,7 @@ from socketio.async_pubsub_manager import AsyncPubSubManager  # type: ignore[imp
 from flotilla_worker import AsyncEmitter, ConfigurationError, Emitter
 from flotilla_worker.emitter.batch import Batch
 
+from ..process import process
 from ..settings import has_cluster, has_push, keeps_adapter, log
 from .bridged_manager import is_queue
 from .replaced_manager import choose_route
@@ -26,6 +27,10 @@ UNREAD_QUEUE = (
     "%s publishes to a queue that the workers may no longer read. Use flotilla_socketio.Emitter in its place. If all "
     "workers still have the queue, you can also run this job without FLOTILLA_URL and FLOTILLA_PUSH_URL"
 )
+FILTER_ON_QUEUE = (
+    "A session filter cannot be sent to the channel %r, which is not the channel of this application. Use "
+    "flotilla_socketio.Emitter to reach the clients of the cluster"
+)
 
 
 @functools.cache
@@ -35,6 +40,19 @@ def warn_of_member(name: str) -> None:
         "own, or set FLOTILLA_ADAPTER=keep",
         name,
     )
+
+
+def has_other_channel(manager: Any) -> bool:
+    """Whether the manager publishes to another application. The process's own server can be created after it."""
+    given = (server._given_manager for server in process.servers)
+    own = [it.channel for it in given if hasattr(it, "channel") and not getattr(it, "write_only", False)]
+    return bool(own) and manager.channel not in own
+
+
+def check_no_filter(manager: Any, options: dict[str, object]) -> None:
+    """python-socketio ignores unknown options, so the call would reach all clients of the other application."""
+    if options.get("session") is not None and has_other_channel(manager):
+        raise ConfigurationError(FILTER_ON_QUEUE % manager.channel)
 
 
 class ManagerMembers:
@@ -48,8 +66,33 @@ class ManagerMembers:
         values |= {name: value or {} for name, value in values.items() if name.endswith("_options")}
         values["redis_url" if "Redis" in original.__name__ else "url"] = values.pop("url")
         values.pop("json", None)
+        self._create_original = functools.partial(original, *args, **options)
         vars(self).update(values, name=original.name, host_id=uuid.uuid4().hex)
         self._empty = socketio.AsyncManager() if issubclass(original, socketio.AsyncManager) else socketio.Manager()
+
+    @functools.cached_property
+    def _original(self) -> Any:
+        """The manager of python-socketio, for a channel that the cluster does not replace."""
+        return self._create_original()
+
+    def _route_calls(self, emitter: Emitter | AsyncEmitter) -> None:
+        def routed(name: str) -> Callable[..., object]:
+            # A write-only manager is its own emitter, so its method is read before it is replaced.
+            emitter_method = getattr(emitter, CALLS[name])
+
+            def call(*args: object, **options: object) -> Any:
+                if has_other_channel(self):
+                    check_no_filter(self, options)
+                    return getattr(self._original, name)(*args, **options)
+                route = emitter if emitter is self else choose_route(self, emitter, options)
+                return (emitter_method if route is emitter else getattr(route, CALLS[name]))(*args, **options)
+
+            async def call_async(*args: object, **options: object) -> object:
+                return await call(*args, **options)
+
+            return call_async if isinstance(emitter, AsyncEmitter) else call
+
+        vars(self).update({name: routed(name) for name in CALLS})
 
     def set_server(self, server: Any) -> None:
         self.server = server
@@ -68,27 +111,13 @@ class ManagerMembers:
 class UnusedQueue(ManagerMembers):
     """For a server on the cluster. A job may also use it, without `write_only`."""
 
-    def __init__(self, emitter: Emitter | AsyncEmitter, create_original: Callable[[], object]) -> None:
-        self._create_original = create_original
-
-        def routed(name: str) -> Callable[..., object]:
-            def call(*args: object, **options: object) -> Any:
-                return getattr(choose_route(self, emitter, options), name)(*args, **options)
-
-            async def call_async(*args: object, **options: object) -> object:
-                return await call(*args, **options)
-
-            return call_async if isinstance(emitter, AsyncEmitter) else call
-
-        vars(self).update({name: routed(call) for name, call in CALLS.items()})
-
 
 class WriteOnlyQueue(ManagerMembers, Emitter):
-    can_disconnect = Emitter.disconnect
+    pass
 
 
 class AsyncWriteOnlyQueue(ManagerMembers, AsyncEmitter):
-    can_disconnect = AsyncEmitter.disconnect
+    pass
 
 
 def attach(manager: Any, server: Any) -> None:
@@ -127,7 +156,8 @@ def replaces_queues() -> bool:
 def has_no_readers(manager: Any) -> bool:
     """Whether the manager only publishes, to servers that have moved to the cluster."""
     only_publishes = getattr(manager, "write_only", False) or getattr(manager, "server", None) is None
-    return (only_publishes or "_flotilla_server" in vars(manager)) and replaces_queues()
+    is_replaced = replaces_queues() and not has_other_channel(manager)
+    return (only_publishes or "_flotilla_server" in vars(manager)) and is_replaced
 
 
 def stand_in(original: type) -> type:
@@ -139,8 +169,9 @@ def stand_in(original: type) -> type:
         if cls.__bases__ != (original,) or not replaces_queues() or not (is_write_only or has_cluster()):
             return object.__new__(cls)
         emitter = new_emitter(options.get("json"))
-        manager = emitter if is_write_only else UnusedQueue(emitter, functools.partial(original, *args, **options))
+        manager = emitter if is_write_only else UnusedQueue()
         manager._take_options(original, args, options)
+        manager._route_calls(emitter)
         return manager
 
     def redirected(name: str) -> Callable[..., object]:
@@ -149,6 +180,7 @@ def stand_in(original: type) -> type:
         @functools.wraps(getattr(original, name))
         def call(manager: Any, *args: Any, **options: Any) -> object:
             if not has_no_readers(manager):
+                check_no_filter(manager, options)
                 return getattr(super(replacement, manager), name)(*args, **options)
             if "_flotilla_emitter" not in vars(manager):
                 manager._flotilla_emitter = new_emitter(getattr(manager, "json", None))

@@ -1,0 +1,66 @@
+"""A manager that only publishes reaches the cluster, unless its channel is that of another application."""
+
+import asyncio
+import inspect
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+import socketio
+
+from flotilla_socketio import AsyncServer, ConfigurationError, Emitter, Server
+from flotilla_socketio.adapters.queues import MANAGERS
+from flotilla_socketio.flask import SocketIO
+from flotilla_socketio.process import process
+
+# No test connects to these addresses.
+QUEUE_URL = "redis://127.0.0.1:1"
+NODE_URL = "http://127.0.0.1:1"
+Manager, AsyncManager = MANAGERS["RedisManager"], MANAGERS["AsyncRedisManager"]
+
+
+class Subclass(Manager):
+    pass
+
+
+SENDERS = {
+    "write-only": lambda channel: Manager(QUEUE_URL, channel, True),
+    "asyncio": lambda channel: AsyncManager(QUEUE_URL, channel, True),
+    "without a server": lambda channel: Manager(QUEUE_URL, channel),
+    "subclass": lambda channel: Subclass(QUEUE_URL, channel, True),
+    "Flask-SocketIO": lambda channel: SocketIO(message_queue=QUEUE_URL, channel=channel, async_mode="threading"),
+    "server for asyncio": lambda channel: AsyncServer(AsyncManager(QUEUE_URL, channel, True), async_mode="asgi"),
+    "server with a subclass": lambda channel: Server(Subclass(QUEUE_URL, channel, True), async_mode="threading"),
+}
+
+
+@pytest.fixture
+def destinations(monkeypatch):
+    """Gets "cluster" or "queue" for each call that leaves the process."""
+    monkeypatch.setenv("FLOTILLA_URL", NODE_URL)
+    monkeypatch.setenv("FLOTILLA_PUSH_URL", NODE_URL)
+    monkeypatch.setattr(process, "servers", [])
+    monkeypatch.setattr("flotilla_socketio.base_server.launch", Mock(add=process.servers.append))
+    calls = []
+    monkeypatch.setattr(Emitter, "_call", lambda *_args, **_options: calls.append("cluster"))
+    for kind, mock in (socketio.RedisManager, Mock), (socketio.AsyncRedisManager, AsyncMock):
+        monkeypatch.setattr(kind, "_publish", mock(side_effect=lambda _message: calls.append("queue")))
+    return calls
+
+
+@pytest.mark.parametrize("create", SENDERS.values(), ids=SENDERS)
+@pytest.mark.parametrize(("own_channel", "expected"), [("shop", "queue"), ("staff", "cluster"), (None, "cluster")])
+def test_calls_stay_on_the_queue_if_the_application_has_another_channel(destinations, create, own_channel, expected):
+    sender = create("staff")
+    Server(own_channel and Manager(QUEUE_URL, own_channel), async_mode="threading")
+    for call in lambda: sender.emit("order", 1), lambda: sender.close_room("orders", "/"):
+        if inspect.iscoroutine(result := call()):
+            asyncio.run(result)
+    assert destinations == [expected, expected]
+
+
+@pytest.mark.parametrize("kind", [Manager, Subclass])
+def test_filter_is_refused_because_the_queue_would_ignore_it(destinations, kind):
+    Server(Manager(QUEUE_URL, "shop"), async_mode="threading")
+    with pytest.raises(ConfigurationError, match="session filter"):
+        kind(QUEUE_URL, "staff", True).emit("order", 1, session={"user": "7"})
+    assert destinations == []
