@@ -9,7 +9,7 @@ from typing import Any
 
 from socketio import exceptions  # type: ignore[import-untyped]
 
-from flotilla_worker import AsyncEmitter, Emitter
+from flotilla_worker import AsyncEmitter, ConfigurationError, Emitter
 from flotilla_worker.data.session import Filter, checked_filter, matches
 from flotilla_worker.emitter.batch import Batch
 
@@ -26,11 +26,15 @@ from .process import process, two_servers, unsent_calls
 from .process.launch import launch
 from .process.serializers import json_module
 from .process.versions import name_warnings, version_warnings
-from .settings import has_cluster, has_push, keeps_adapter, log, session_keys
+from .settings import has_cluster, has_push, keeps_adapter, log, role, session_keys
 from .sockets.engine_sockets import ALWAYS_EMPTY, EngineSockets
 
 # Without a cluster: seconds between two looks at a client's queue.
 QUEUE_INTERVAL = 0.002
+JOB_WITHOUT_PUSH = (
+    "FLOTILLA_ROLE is job, so this server reaches clients only through the HTTP API of the nodes. Set "
+    "FLOTILLA_PUSH_URL to their push.address"
+)
 
 
 def is_kept_emitter(manager: Any) -> bool:
@@ -113,7 +117,7 @@ class BaseServer:
         kept = self._kept(session, ignore_queue)
         return kept if kept and rooms not in ([], (), set()) else None
 
-    def _pushing(self) -> Emitter | None:
+    def _pushing(self, is_local: bool = False) -> Emitter | None:
         """A process that imports the application but serves nobody, such as a task queue, has no link."""
         if self.bridge and self.bridge.is_started:
             return None
@@ -121,6 +125,8 @@ class BaseServer:
             self._use_queue(self._write_only_manager)
         two_servers.check_use(self)
         if self.bridge and not self._emitter:
+            if role() == "job" and not is_local:
+                raise ConfigurationError(JOB_WITHOUT_PUSH)
             unsent_calls.watch_exit()
             self.bridge.warn_once("push", "an emit waits for the start of the server. In a job, set FLOTILLA_PUSH_URL")
         return self._emitter
