@@ -8,6 +8,7 @@ import pytest
 import socketio
 
 from flotilla_socketio.handshakes import kept_requests
+from flotilla_socketio.handshakes.engine import Engine
 from flotilla_socketio.handshakes.kept_requests import KeptRequests
 from flotilla_socketio.options import connection_options
 
@@ -63,3 +64,21 @@ def test_the_oldest_request_is_dropped_at_the_limit() -> None:
     for number in range(kept_requests.MAX_REQUESTS + 1):
         kept.keep(str(number), {"number": number}, 0)
     assert (kept.take("0"), kept.take("1")) == (None, {"number": 1})
+
+
+@pytest.mark.parametrize(
+    ("origin_scheme", "request_scheme", "status"),
+    [("http", "http", "200"), ("https", "https", "200"), ("https", "http", "200"), ("http", "https", "400")],
+)
+def test_a_secure_request_needs_a_secure_origin(origin_scheme: str, request_scheme: str, status: str) -> None:
+    environ = {
+        "REQUEST_METHOD": "GET",
+        "QUERY_STRING": "EIO=4&transport=polling",
+        "HTTP_HOST": "app.example",
+        "HTTP_ORIGIN": f"{origin_scheme}://app.example",
+        "wsgi.url_scheme": request_scheme,
+    }
+    engine = Engine(socketio.Server(async_mode="threading").eio, environ, is_origin_allowed=False)
+    statuses = []
+    engine.handle(lambda *_args: engine.open_response("sid"), lambda line, _headers: statuses.append(line[:3]))
+    assert statuses == [status]

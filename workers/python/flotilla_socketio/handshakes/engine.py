@@ -21,8 +21,10 @@ class Engine:
         self.relies_on_setting = False
         origin = environ.get("HTTP_ORIGIN")
         if origin and eio.cors_allowed_origins is None:
-            # Behind a balancer that ends TLS, a node may not know the scheme of the page.
-            if origin.partition("://")[2] in [own.partition("://")[2] for own in eio._cors_allowed_origins(environ)]:
+            # Behind a balancer that ends TLS, a request that looks plain may be secure, but never the reverse.
+            own_hosts = [own.partition("://")[2] for own in eio._cors_allowed_origins(environ)]
+            is_less_secure = origin.startswith("http://") and environ.get("wsgi.url_scheme") == "https"
+            if origin.partition("://")[2] in own_hosts and not is_less_secure:
                 self._eio.cors_allowed_origins = [origin]
             elif is_origin_allowed:
                 self._eio.cors_allowed_origins = []
