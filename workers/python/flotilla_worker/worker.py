@@ -26,6 +26,7 @@ from .sockets.dispatcher import Dispatcher, Handler
 from .sockets.life import fate
 from .sockets.namespaces import Namespaces, check_namespace
 from .standby.role import Role
+from .standby.takeover import note_worker_start
 
 H = TypeVar("H", bound=Handler)
 Rooms = str | int | Iterable[str | int]
@@ -246,6 +247,7 @@ class Worker:
 
     async def serve(self) -> None:
         """Serves until `stop`, and dials the next node when a link ends. Raises `ConfigurationError`."""
+        note_worker_start()
         self._is_serving, self._fetches = True, Fetches(self.linked)
         self._outbound.is_stopped = False
         self._runs.note_loop()

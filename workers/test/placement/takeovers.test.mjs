@@ -187,6 +187,16 @@ describe("a standby", { concurrency: 2 }, () => {
     });
   }
 
+  test("an active flotilla_worker saves at SIGTERM although it has imported flotilla_socketio", async (t) => {
+    const { start, stored, add } = await startSite(t, PROGRAMS.flotilla_worker);
+    const active = start({ IMPORTS_EMITTER: "1", FLOTILLA_STANDBY_EMITS: "local" });
+    const pid = await add(1);
+    // The guard of a starting process takes the signals back from the event loop only after a pause.
+    await delay(300);
+    assert.equal(await active.stop("SIGTERM"), 0, active.output);
+    assert.deepEqual(stored(), [1, `end of ${pid}`], active.output);
+  });
+
   const python = PYTHON_SERVERS[SEED % PYTHON_SERVERS.length];
   for (const [index, [name, program]] of [["Node.js", PROGRAMS["Node.js"]], python].entries()) {
     test(`${name}: each acknowledged change outlasts all faults`, async (t) => {

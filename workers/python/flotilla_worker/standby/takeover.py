@@ -70,8 +70,19 @@ def expects_standbys() -> bool:
     return any(os.environ.get(name, "").strip() for name in ("FLOTILLA_STANDBY_EMITS", "FLOTILLA_TAKEOVER"))
 
 
+_has_started_worker = False
+
+
+def note_worker_start() -> None:
+    """A `Worker` handles the stop signals itself, also if its program has imported `flotilla_socketio`."""
+    global _has_started_worker
+    _has_started_worker = True
+
+
 def may_be_starting() -> bool:
     """Whether a process without a running server may still become a worker."""
+    if _has_started_worker:
+        return False
     # Only the workers of Celery load this module. An application that sends tasks does not.
     return steady_seconds() - STARTED_AT < LONGEST_START and "celery.apps.worker" not in sys.modules
 

@@ -60,6 +60,9 @@ def wsgi_page(environ, start_response):
 if os.environ["KIND"] == "worker":
     from flotilla_worker import Worker
 
+    if os.environ.get("IMPORTS_EMITTER"):
+        from flotilla_socketio import Emitter  # noqa: F401
+
     worker = Worker()
     worker.on("add")(lambda _socket, note: save(note))
 
