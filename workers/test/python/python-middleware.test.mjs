@@ -30,8 +30,8 @@ const FURTHER = [
   ...["threading", "gevent", "eventlet"].map((KIND) => ["python password.py", { KIND }]),
 ];
 
-async function assertPassword(t, url, options) {
-  const enter = (password) => connect(t, url, { ...options, extraHeaders: { "x-password": password } });
+async function assertPassword(t, url, options, headers) {
+  const enter = (password) => connect(t, url, { ...options, extraHeaders: { ...headers, "x-password": password } });
   await assert.rejects(enter("wrong"));
   const member = await enter("rope");
   assert.equal(await ask(member, "who"), "ann");
@@ -54,6 +54,25 @@ describe("a password in HTTP middleware", { concurrency: 2 }, () => {
       await assertPassword(t, await app.url(), { path: "/live/", transports: ["polling"] });
     });
   }
+
+  async function startTornado(t, KIND) {
+    const cluster = await startCluster(t, 1);
+    const [node] = cluster.nodes;
+    const app = launch(t, `${LAUNCHER} password.py`, { KIND }, cluster);
+    await app.untilStarted("the link", () => node.metric("flotilla_workers"));
+    return node;
+  }
+
+  test("of a Tornado route for one host also decides under the host name of the nodes", async (t) => {
+    const node = await startTornado(t, "tornado with a host");
+    for (const transport of ["websocket", "polling"]) await assertPassword(t, node.url, { transports: [transport] });
+  });
+
+  test("is not bypassed if Tornado has another handler for another host", async (t) => {
+    const node = await startTornado(t, "tornado with two hosts");
+    await assert.rejects(connect(t, node.url));
+    await assertPassword(t, node.url, { transports: ["websocket"] }, { host: "chat.example" });
+  });
 
   for (const [KIND, message] of [
     ["tornado with open", /Handler.open does not run/],

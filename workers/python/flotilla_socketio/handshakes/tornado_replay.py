@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import gc
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from types import SimpleNamespace
 from typing import Any
 
@@ -26,7 +26,8 @@ CANNOT_RUN = f"%s does not run for clients of the cluster. Check them in `prepar
 class Connection:
     """Stands for the connection of a request, and records the response."""
 
-    def __init__(self, request: NodeRequest) -> None:
+    def __init__(self, request: NodeRequest, host_matchers: list[Any]) -> None:
+        self.host_matchers = host_matchers
         self.context = SimpleNamespace(remote_ip=request.address, protocol=request.scheme)
         self.head = FAILURE
         self.body = bytearray()
@@ -85,6 +86,19 @@ def with_noted_task(execute: Callable[..., Any]) -> Callable[..., Any]:
     return start
 
 
+def with_any_host(match: Callable[..., Any]) -> Callable[..., Any]:
+    """Clients can reach the nodes under another host name than that of the route, which is a regular expression."""
+
+    def match_copy(matcher: Any, request: Any) -> Any:
+        matchers = request.connection.host_matchers if isinstance(request.connection, Connection) else []
+        if matcher in matchers and all(match(each, request) is None for each in matchers):
+            return {}
+        return match(matcher, request)
+
+    return match_copy
+
+
+wrap("tornado.routing", "HostMatches.match", with_any_host)
 wrap("tornado.web", "RequestHandler._execute", with_noted_task)
 wrap("tornado.websocket", "WebSocketHandler.get_websocket_protocol", with_upgrade)
 
@@ -93,10 +107,11 @@ class TornadoReplay(PathReplay):
     def __init__(self, web_server: Any, path: str | None, server: Any) -> None:
         super().__init__(server.bridge, path)
         self._web_server = web_server
+        self._host_matchers = host_matchers(web_server.request_callback, server)
 
     async def run(self, copy: RequestCopy, path: str) -> Response:
         request = copy.request
-        connection = Connection(request)
+        connection = Connection(request, self._host_matchers)
         headers = httputil.HTTPHeaders()
         for name, value in request.headers.items():
             headers.add(name, as_latin1(value))
@@ -138,6 +153,25 @@ def literal_path(rule: Any) -> str | None:
     pattern = getattr(getattr(rule.matcher, "regex", None), "pattern", "").replace(r"\.", ".")
     literal = re.match(r"\^?(/[\w./-]*?)/?(\.[*+]|[?$(]|$)", pattern)
     return f"{literal[1].rstrip('/')}/" if literal else None
+
+
+def routes_of(router: Any, server: Any, host_matcher: Any = None) -> Iterator[tuple[Any, type]]:
+    """Yields each handler of `server` after the matcher that binds it to a host, or after `None`."""
+    if isinstance(router, web.Application):
+        router = router.default_router
+    for rule in router.rules if isinstance(router, routing.RuleRouter) else ():
+        matcher = rule.matcher if isinstance(rule.matcher, routing.HostMatches) else host_matcher
+        if is_handler_of(rule.target, server):
+            yield matcher, rule.target
+        else:
+            yield from routes_of(rule.target, server, matcher)
+
+
+def host_matchers(router: Any, server: Any) -> list[Any]:
+    """Empty if a route serves any host, or if the host selects between handlers, whose checks may differ."""
+    routes = [*routes_of(router, server)]
+    matchers = [matcher for matcher, _ in routes]
+    return matchers if all(matchers) and len({handler for _, handler in routes}) == 1 else []
 
 
 def web_servers() -> list[Any]:

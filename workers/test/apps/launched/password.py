@@ -64,7 +64,12 @@ elif KIND.startswith("tornado"):
 
         if KIND == "tornado with open":
             Handler.open = lambda self: self.close()
-        tornado.web.Application([(r"/live/", Handler)]).listen(0, "127.0.0.1", xheaders=True)
+        app = tornado.web.Application([] if "host" in KIND else [(r"/live/", Handler)])
+        if "host" in KIND:
+            app.add_handlers(r"(www\.)?chat\.example", [(r"/live/", Handler)])
+        if KIND == "tornado with two hosts":
+            app.add_handlers("internal.example", [(r"/live/", socketio.get_tornado_handler(sio))])
+        app.listen(0, "127.0.0.1", xheaders=True)
         await asyncio.Event().wait()
 
     asyncio.run(main())
