@@ -73,29 +73,40 @@ async function followSteps(t, flag) {
   const pushKey = (await paste("sed -n s/^FLOTILLA_PUSH__KEYS=//p flotilla/secrets.env")).trim();
   const { survive } = await watchClients(t, shell, 500, { pushKey, isRelay: isRust });
 
+  async function deployNewWorker() {
+    await npmInstall(shell, "./flotilla-socket.io-*.tgz");
+    await runLoop(shell, ADD_APP + DEPLOY_APP, ready(count));
+  }
+
+  // The `haproxy.cfg` that the new `init` writes does not retry the requests that an old worker rejects.
+  const isWorkerFirst = flag === "--shared-state";
+  const worker = isWorkerFirst ? current : old;
+  if (isWorkerFirst)
+    await survive("the new worker package, before `init`", async () => {
+      await deployNewWorker();
+      await untilRunning([old, old, old], current);
+    });
+
   await survive("the upgrade of two machines", async () => {
     await paste(`sed -i '/^compatibility/d' flotilla/settings.toml\n${MERGE}`);
     await runLoop(shell, upgrade.replace("flotilla/deploy", "$& 10.0.0.1 10.0.0.2"), ready(2));
-    await untilRunning([current, current, old], old);
+    await untilRunning([current, current, old], worker);
   });
 
   await survive("the rollback before the last machine", async () => {
     await runLoop(shell, withProgram(program, DOWNGRADE));
-    await untilRunning([old, old, old], old);
+    await untilRunning([old, old, old], worker);
   });
 
   await survive("the upgrade of all machines", async () => {
     await runLoop(shell, upgrade);
-    await untilRunning([current, current, current], old);
+    await untilRunning([current, current, current], worker);
     assert.equal((await status(shell)).feature_level, level);
   });
 
   await survive("the final upgrade, and the new worker package", async () => {
     await runLoop(shell, FINISH_UPGRADE);
-    if (!isRust) {
-      await npmInstall(shell, "./flotilla-socket.io-*.tgz");
-      await runLoop(shell, ADD_APP + DEPLOY_APP, ready(count));
-    }
+    if (!isRust && !isWorkerFirst) await deployNewWorker();
     await untilRunning([current, current, current], current);
     assert.ok((await status(shell)).feature_level > level);
   });
