@@ -49,6 +49,7 @@ test("an application for one process loses no saved data", { skip: obstacle() },
     // A killed worker leaves a warning for some minutes.
     const verdict = "(All is well|No problems)";
     await eventually(STATUS.trim(), RegExp(`WORKER.*\n\\S+ +${home} +alive .*\n\n[^]*${verdict}`));
+    await eventually("ssh root@10.0.0.1 flotilla status --json | jq .degraded", /^false$/m);
     const pages = onAll("curl -fs --resolve chat.example.com:443:$N https://chat.example.com; echo");
     assert.match(await paste(pages), /^(\d+ goals\n){3}$/);
   }
