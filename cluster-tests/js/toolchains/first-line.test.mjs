@@ -40,7 +40,10 @@ test("pm2 runs workers with a running daemon, and again after a reboot", { skip 
 });
 
 test("Bun runs a worker", { skip }, async (t) => {
-  const { project, assertServed, env } = await setUp(t);
+  const { project, nodes, assertServed, env } = await setUp(t);
   project.start("bun app.mjs", env);
   await assertServed(1);
+  // The worker answers a polling handshake with a `ServerResponse` on a stream of its own, which Bun must support.
+  const polling = await connect(t, nodes[0].url, { transports: ["polling"] });
+  assert.equal(await ask(polling, "echo", "ahoy"), "ahoy");
 });
