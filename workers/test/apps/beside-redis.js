@@ -38,6 +38,7 @@ const CALLS = {
   allRooms: async (nsp) => [...(await nsp.adapter.allRooms())],
   pid: () => process.pid,
   servers: () => io.serverSideEmitWithAck("pid"),
+  announce: (_nsp, text) => io.serverSideEmit("announce", text),
   serverCount: (nsp) => nsp.adapter.serverCount(),
 };
 
@@ -49,6 +50,7 @@ function serve(socket) {
 }
 
 io.on("pid", (answer) => answer(process.pid)).on("connection", serve);
+io.on("announce", (text) => io.local.emit("said", text));
 io.of(/^\/team-\d$/).on("connection", serve);
 if (JOB) io.of(JOB).to("hall").emit("said", "job");
 else http.listen(0, "127.0.0.1", () => console.log("port", http.address().port));

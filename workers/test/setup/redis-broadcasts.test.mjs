@@ -1,4 +1,4 @@
-// Workers whose application still sets a Redis adapter or manager deliver the broadcasts that other services publish.
+// Workers whose application still sets a Redis adapter or manager carry out the calls that other services publish.
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
@@ -87,17 +87,56 @@ describe("broadcasts through Redis", { concurrency: 2 }, () => {
       );
       assert.doesNotMatch(worker.output, /warning|cannot|another service/i);
 
-      if (isPython(KIND)) {
-        await ask(outsider, "ban", ann.id);
-        await worker.until("the warning", () => /another service has sent disconnect/.test(worker.output));
-        return;
-      }
+      if (isPython(KIND)) return;
+      // The worker that keeps the adapter sends this event both to the cluster and to Redis.
+      await ask(eve, "announce", "announced");
+      await until("the server-side event", () => ann.heard.includes("announced"));
+      await untilHeard(sayWith(eve), clients);
+      await untilHeard(sayWith(outsider), clients);
+      assert.deepEqual(ann.heard.slice(4), ["announced"]);
       // The sharded adapter counts the subscribers of its broadcasts, so the worker answers with no sockets.
       assert.equal(await ask(outsider, "serverCount"), KIND === "sharded" ? 3 : 2);
       assert.deepEqual((await ask(outsider, "sockets")).sort(), [outsider.id, eve.id].sort());
       for (const client of clients) client.on("poll", (answer) => answer(client.id));
       assert.deepEqual((await ask(outsider, "poll", "hall")).sort(), [outsider.id, eve.id].sort());
       assert.deepEqual((await ask(outsider, "servers")).filter(Boolean), [keeping.pid]);
+    });
+
+    test(`follow the joins, leaves and disconnects of another server: ${KIND}`, async (t) => {
+      const [cluster, { url: REDIS }] = await Promise.all([startCluster(t, 1, RECOVERY), startRedis(t)]);
+      const [node] = cluster.nodes;
+      const env = { KIND, REDIS, ...READING };
+      const [old, worker] = await Promise.all([startApp(cluster, undefined, env), startApp(cluster, node, env)]);
+      const [outsider, stranger, ann, bob] = await Promise.all(
+        [old, old, node, node].map(({ url }) => listener(t, url)),
+      );
+      await untilHeard(sayWith(outsider), [ann, bob]);
+
+      await ask(outsider, "join", ann.id, "staff");
+      await untilHeard(sayWith(outsider), [ann], "staff");
+      await ask(bob, "say", "staff", "joined");
+      await until("the emit through the cluster", () => ann.heard.length > 0);
+      await ask(outsider, "leave", ann.id, "staff");
+      await ask(outsider, "say", "staff", "after the leave");
+      await ask(outsider, "join", bob.id, "crew");
+      await untilHeard(sayWith(outsider), [bob], "crew");
+      await ask(outsider, "empty", "crew");
+      await ask(outsider, "say", "crew", "after the closing");
+      // This call concerns only the old server.
+      await Promise.all([next(stranger, "disconnect"), ask(outsider, "ban", stranger.id)]);
+      await untilHeard(sayWith(outsider), [ann, bob]);
+      await ask(bob, "say", "staff", "through the cluster");
+      await untilHeard(sayWith(bob), [ann, bob]);
+      assert.deepEqual([ann.heard, bob.heard], [["joined"], []]);
+
+      await Promise.all([next(ann, "disconnect"), ask(outsider, "ban", ann.id)]);
+      assert.equal(ann.active, false);
+      await untilHeard(sayWith(outsider), [bob]);
+      assert.doesNotMatch(worker.output, /warning|cannot|another service/i);
+      if (isPython(KIND) || KIND === "streams") return;
+      await ask(outsider, "announce", "announced");
+      await untilHeard(sayWith(outsider), [bob]);
+      assert.deepEqual(bob.heard, ["announced"]);
     });
 
     test(`arrive once Redis is reachable, after one warning: ${KIND}`, async (t) => {
@@ -132,7 +171,7 @@ describe("broadcasts through Redis", { concurrency: 2 }, () => {
       const subscribers = async () =>
         isPython(KIND)
           ? (await redis.pubsub("NUMSUB", KIND === "flask" ? "flask-socketio" : "socketio"))[1]
-          : (await redis.client("LIST")).match(/psub=1/g)?.length;
+          : (await redis.client("LIST")).match(/psub=[1-9]/g)?.length;
 
       const first = await startApp(cluster, node, env);
       const client = await listener(t, node.url);
@@ -153,6 +192,56 @@ describe("broadcasts through Redis", { concurrency: 2 }, () => {
       await untilHeard(sayWith(client), [client]);
       assert.deepEqual([client.id, client.recovered, client.heard], [id, true, ["job"]]);
     });
+});
+
+test("a burst of an emitter's calls keeps its order, and the worker publishes nothing", async (t) => {
+  const [cluster, { url: REDIS }] = await Promise.all([startCluster(t, 1, RECOVERY), startRedis(t)]);
+  const [node] = cluster.nodes;
+  await startApp(cluster, node, { KIND: "classic", REDIS, ...READING });
+  const client = await listener(t, node.url);
+  const redis = redisClient(t, REDIS);
+  const emitter = new Emitter(redis);
+  const say = (room, ...args) => emitter.to(room).emit("said", ...args);
+  await untilHeard(say, [client]);
+  const observer = redisClient(t, REDIS);
+  const answers = [];
+  await observer.on("message", (_channel, answer) => answers.push(answer)).subscribe("socket.io-response#/#");
+
+  // These are the requests of `allRooms()`, `fetchSockets()` and `serverSideEmitWithAck()`.
+  const query = { uid: "old", requestId: "1", opts: { rooms: [], except: [] }, data: ["pid"] };
+  for (const type of [1, 5, 6]) redis.publish("socket.io-request#/#", JSON.stringify({ ...query, type }));
+  const rounds = Array.from({ length: 20 }, (_, round) => `member ${round}`);
+  for (const text of rounds) {
+    emitter.in(client.id).socketsJoin("staff");
+    say("staff", text);
+    emitter.in(client.id).socketsLeave("staff");
+    say("staff", "secret");
+  }
+  say("hall", "goodbye");
+  emitter.in(client.id).disconnectSockets();
+  say("hall", "secret");
+  await next(client, "disconnect");
+  await observer.ping();
+  assert.deepEqual([client.heard, answers], [[...rounds, "goodbye"], []]);
+});
+
+test("a namespace with glob characters gets its server-side events, until the server closes", async (t) => {
+  printedWarnings(t);
+  const [node, { url }] = await Promise.all([scriptedNode(t), startRedis(t)]);
+  const [publisher, subscriber] = [redisClient(t, url), redisClient(t, url)];
+  const flotilla = { url: node.workersUrl, drainTimeout: 0 };
+  const io = new Server({ adapter: createAdapter(publisher, subscriber), flotilla });
+  t.after(() => io.close());
+  const name = "/a[1]*?\\b";
+  const events = [];
+  io.of(name).on("news", (text) => events.push(text));
+  await Promise.all([node.link(), io.start()]);
+  await until("the subscriptions", async () => (await publisher.pubsub("NUMPAT")) === 4);
+  new Emitter(publisher).of(name).serverSideEmit("news", "ahoy");
+  await until("the event", () => events.length > 0);
+  assert.deepEqual(events, ["ahoy"]);
+  await io.close();
+  await until("the end of the subscriptions", async () => (await publisher.pubsub("NUMPAT")) === 0);
 });
 
 test("a test without Redis can close its server and its Redis clients", async (t) => {
@@ -181,7 +270,7 @@ test("an application can close its server and its Redis clients after Redis has 
   const flotilla = { url: node.workersUrl, drainTimeout: 0 };
   const io = new Server({ adapter: createAdapter(publisher, subscriber), flotilla });
   await Promise.all([node.link(), io.start()]);
-  await until("the subscription", async () => (await publisher.pubsub("NUMPAT")) === 1);
+  await until("the subscription", async () => (await publisher.pubsub("NUMPAT")) === 2);
   await redis.stop("SIGKILL");
   await until("the lost connection", () => subscriber.status !== "ready");
   await io.close();

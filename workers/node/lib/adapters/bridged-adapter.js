@@ -3,6 +3,7 @@
 
 const { Adapter } = require("socket.io-adapter");
 const { ClusterAdapter } = require("../calls/adapter");
+const { behindGate } = require("../sockets/life-cycle");
 
 /** @import { BroadcastOptions } from "../calls/adapter" */
 /** @import { SocketHandle } from "../sockets/handle" */
@@ -37,6 +38,23 @@ function interceptCalls(adapter, receiver) {
       return (receivers.get(this)?.[name] ?? original).apply(this, args);
     };
   }
+}
+
+/**
+ * Returns the methods that carry out the joins, leaves and disconnects that arrive through the application's adapter.
+ * @param {(options: BroadcastOptions, change: (handles: SocketHandle[]) => void) => void} receive selects the sockets
+ * @returns {Pick<Receiver, "addSockets" | "delSockets" | "disconnectSockets">}
+ */
+function socketChanges(receive) {
+  /** @type {(options: BroadcastOptions, change: (socket: SocketHandle["socket"]) => void) => void} */
+  const changeEach = (options, change) =>
+    // Another service's call also counts while the `connection` handler runs again after a handover.
+    receive(options, (handles) => behindGate(() => handles.forEach(({ socket }) => change(socket))));
+  return {
+    addSockets: (options, rooms) => changeEach(options, (socket) => socket.join(rooms)),
+    delSockets: (options, rooms) => changeEach(options, (socket) => rooms.forEach((room) => socket.leave(room))),
+    disconnectSockets: (options, close) => changeEach(options, (socket) => socket.disconnect(close)),
+  };
 }
 
 class BridgedAdapter extends ClusterAdapter {
@@ -83,4 +101,4 @@ class BridgedAdapter extends ClusterAdapter {
   }
 }
 
-module.exports = { BridgedAdapter, SERVED };
+module.exports = { BridgedAdapter, SERVED, socketChanges };

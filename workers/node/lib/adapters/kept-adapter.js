@@ -4,7 +4,7 @@
 
 const { randomUUID } = require("node:crypto");
 const { forwardMembers } = require("./adapter-members");
-const { BridgedAdapter, SERVED } = require("./bridged-adapter");
+const { BridgedAdapter, SERVED, socketChanges } = require("./bridged-adapter");
 const { gate } = require("../sockets/life-cycle");
 const { channelOf } = require("../process/program");
 const { OldCalls } = require("./old-calls");
@@ -51,6 +51,7 @@ class KeptAdapter extends BridgedAdapter {
     this.#worker.channel = channelOf(old);
     if (!old.apply || !old.broadcastWithAck)
       throw new Error("FLOTILLA_ADAPTER=keep needs an adapter that extends socket.io-adapter 2.4 or later. Upgrade it");
+    const changes = socketChanges((options, change) => this.#receive(options, undefined, change));
     this.bridge(old, {
       broadcast: (packet, options) =>
         this.#receive(options, packet, (handles) => this.emitToClients(packet, options, handles)),
@@ -61,16 +62,13 @@ class KeptAdapter extends BridgedAdapter {
       },
       addSockets: (options, rooms) => {
         this.#awaitChange(options, rooms, true);
-        this.#receive(options, undefined, (handles) => handles.forEach(({ socket }) => socket.join(rooms)));
+        changes.addSockets(options, rooms);
       },
       delSockets: (options, rooms) => {
         this.#awaitChange(options, rooms, false);
-        this.#receive(options, undefined, (handles) => {
-          for (const { socket } of handles) for (const room of rooms) socket.leave(room);
-        });
+        changes.delSockets(options, rooms);
       },
-      disconnectSockets: (options, close) =>
-        this.#receive(options, undefined, (handles) => handles.forEach(({ socket }) => socket.disconnect(close))),
+      disconnectSockets: changes.disconnectSockets,
     });
     /** @type {(options: BroadcastOptions, callback: (socket: unknown) => void) => void} for queries, which cannot wait */
     old.apply = (options, callback) => {

@@ -12,7 +12,7 @@ const EMITTER_MAIN_FILE = /-emitter[\\/](dist[\\/](cjs[\\/])?)?index\.c?js$/;
 const EMITTER_FIX =
   "Use @flotilla/socket.io/emitter in its place. If all workers still set the adapter, you can also run a job without FLOTILLA_URL and FLOTILLA_PUSH_URL";
 const READ_ADAPTER =
-  "the cluster replaces your adapter, so this worker only receives broadcasts from it, and publishes nothing. " +
+  "the cluster replaces your adapter, so this worker only receives other services' calls from it, and publishes nothing. " +
   "If other servers on that adapter still have clients, set FLOTILLA_ADAPTER=keep";
 const REPORT_INTERVAL_MS = 60_000;
 const MAX_QUOTED_LENGTH = 200;

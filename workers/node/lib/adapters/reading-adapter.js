@@ -1,37 +1,35 @@
 // A worker's default adapter. If the application has set its own adapter, this one runs it only to receive the
-// broadcasts that other services publish there, and delivers them to this worker's sockets.
+// calls that other services publish there, and carries them out for this worker's sockets.
 "use strict";
 
-const { BridgedAdapter, SERVED } = require("./bridged-adapter");
+const { BridgedAdapter, SERVED, socketChanges } = require("./bridged-adapter");
 const { channelOf } = require("../process/program");
-const { createSubscriber, warnOfFailure } = require("./subscriptions");
+const { createSubscriber, missesServerEvents, warnOfFailure } = require("./subscriptions");
 const { printOnce } = require("../warnings");
 
 /** @import { BroadcastOptions } from "../calls/adapter" */
+/** @import { SocketHandle } from "../sockets/handle" */
 
 /** @type {WeakSet<object>} the namespaces that the application's adapters get */
 const emptyNamespaces = new WeakSet();
 
-/** @param {string} call */
-function warnOfUnreadCall(call) {
-  printOnce(
-    "unread call",
-    `Another service has sent ${call} through your adapter, but workers accept only plain broadcasts from the adapter. ` +
-      "Use @flotilla/socket.io/emitter in that service, or set FLOTILLA_ADAPTER=keep in all workers",
-  );
-}
+const UNREAD_BROADCAST =
+  "Another service has sent a broadcast with acks through your adapter, but workers ignore it, because they do not publish the acks. " +
+  "Run that service as a worker, or set FLOTILLA_ADAPTER=keep in all workers";
 
 /**
  * Some adapters get queries on the channel of their broadcasts, so old servers count this worker and expect its answer.
- * With this namespace, the adapter answers immediately, like a server without sockets or listeners.
- * @param {object} namespace
+ * With this namespace, the adapter answers immediately, like a server without sockets or listeners. A server-side event
+ * without an ack is not a query, and reaches the application.
+ * @param {any} namespace
  */
 function emptyViewOf(namespace) {
-  const answer = (/** @type {unknown[]} */ args) => {
+  const receive = (/** @type {unknown[]} */ args) => {
     const callback = args.at(-1);
     if (typeof callback === "function") callback();
+    else namespace._onServerSideEmit(args);
   };
-  const view = Object.create(namespace, { sockets: { value: new Map() }, _onServerSideEmit: { value: answer } });
+  const view = Object.create(namespace, { sockets: { value: new Map() }, _onServerSideEmit: { value: receive } });
   emptyNamespaces.add(view);
   return view;
 }
@@ -66,36 +64,38 @@ class ReadingAdapter extends BridgedAdapter {
     if (OldAdapter) this.#subscribe(OldAdapter).catch(warnOfFailure);
   }
 
+  /** Whether the server-side events without acks that other servers publish arrive through the application's adapter. */
+  get readsServerEvents() {
+    return Boolean(this.#old) && !missesServerEvents(this.#old);
+  }
+
   /** @param {unknown} OldAdapter */
   async #subscribe(OldAdapter) {
     const old = createSubscriber(OldAdapter, emptyViewOf(this.nsp));
     if (!old.broadcast || old instanceof BridgedAdapter) return;
     this.#old = old;
     this.#worker.channel = channelOf(old);
-    /** @type {(call: string) => (options: BroadcastOptions) => void} */
-    const ignore = (call) => (options) => void (options.except?.has(SERVED) || warnOfUnreadCall(call));
     this.bridge(old, {
-      broadcast: (packet, options) => this.#deliver(packet, options),
+      broadcast: (packet, options) => this.#receive(options, (handles) => this.emitToClients(packet, options, handles)),
       broadcastWithAck: (_packet, options, reportClients) => {
-        ignore("a broadcast with acks")(options);
+        if (!options.except?.has(SERVED)) printOnce("unread broadcast", UNREAD_BROADCAST);
         reportClients(0);
       },
-      addSockets: ignore("socketsJoin()"),
-      delSockets: ignore("socketsLeave()"),
-      disconnectSockets: ignore("disconnectSockets()"),
+      ...socketChanges((options, change) => this.#receive(options, change)),
     });
     old.on("error", warnOfFailure);
     await old.init();
   }
 
   /**
-   * @param {import("../sockets/engine").Packet} packet
+   * Carries out a call from the application's adapter, unless it is a worker's copy.
    * @param {BroadcastOptions} options
+   * @param {(handles: SocketHandle[]) => void} run
    */
-  #deliver(packet, options) {
-    // After a release, the next worker delivers the same broadcast to the sockets of this one.
+  #receive(options, run) {
+    // After a release, the next worker carries out the same call for the sockets of this one.
     if (options.except?.has(SERVED) || this.#worker.dispatcher?.hasReleased) return;
-    this.emitToClients(packet, options, this.ownHandles(options));
+    run(this.ownHandles(options));
   }
 
   /** Never waits for the application's adapter, whose Redis may be unreachable. */

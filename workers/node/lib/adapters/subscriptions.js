@@ -1,4 +1,4 @@
-// Creates the application's adapter for a worker that only reads broadcasts. The Redis adapters subscribe in their
+// Creates the application's adapter for a worker that only reads from it. The Redis adapters subscribe in their
 // constructors, also to the channels by which servers count each other, and leave a failed subscription unhandled.
 "use strict";
 
@@ -129,6 +129,65 @@ function muteHeartbeatAdapter(adapter) {
   for (const name of ["publish", "publishAndReturnOffset", "publishResponse"]) adapter[name] = async () => {};
 }
 
+/**
+ * The plain Redis adapter sends joins, leaves, disconnects and server-side events on its channel for queries. Servers
+ * count that channel's subscribers with PUBSUB NUMSUB, which omits patterns, so the worker subscribes with a pattern.
+ * @param {string} channel
+ */
+function patternOf(channel) {
+  // With `#` escaped too, the pattern never equals the channel, so `guard` can tell the two subscriptions apart.
+  return channel.replaceAll(/[\\*?[\]#]/g, "\\$&");
+}
+
+/**
+ * ioredis passes the messages of all patterns to `onmessage`, which the plain adapter binds in its constructor.
+ * @param {any} adapter whose constructor has just begun
+ */
+function routeRequests(adapter) {
+  const { onmessage, onrequest } = adapter;
+  if (!onmessage || !onrequest) return;
+  /** @type {(pattern: unknown, channel: unknown, message: unknown) => unknown} */
+  adapter.onmessage = (pattern, channel, message) =>
+    String(channel) === adapter.requestChannel
+      ? adapter.onrequest(channel, message)
+      : onmessage.call(adapter, pattern, channel, message);
+}
+
+/**
+ * Subscribes on the connection that also gets the broadcasts, so that a sender's calls keep their order.
+ * @param {any} adapter the plain Redis adapter
+ */
+function subscribeToRequests(adapter) {
+  const { pubClient, subClient, close } = adapter;
+  // Servers wait for a number of answers, so the answer of an uncounted worker would replace that of a real server.
+  adapter.pubClient = new Proxy(pubClient, {
+    get(_target, name) {
+      if (name === "publish") return async () => 0;
+      return typeof pubClient[name] === "function" ? pubClient[name].bind(pubClient) : pubClient[name];
+    },
+  });
+  const pattern = patternOf(adapter.requestChannel);
+  /** @type {(message: unknown, channel: unknown) => unknown} */
+  const listener = (message, channel) => adapter.onrequest(channel, message);
+  const isNodeRedis = typeof subClient.pSubscribe === "function";
+  if (isNodeRedis) subClient.pSubscribe(pattern, listener, true);
+  else subClient.psubscribe(pattern);
+  adapter.close = () => {
+    if (isNodeRedis) subClient.pUnsubscribe(pattern, listener, true);
+    else subClient.punsubscribe(pattern);
+    return close?.call(adapter);
+  };
+}
+
+/** @param {any} adapter */
+const isStreamsAdapter = (adapter) => adapter.constructor.name === "RedisStreamsAdapter";
+
+/**
+ * The versions of the Streams adapter without heartbeats send server-side events on their channel for queries.
+ * @param {any} adapter
+ */
+const missesServerEvents = (adapter) => isStreamsAdapter(adapter) && !adapter.scheduleHeartbeat;
+
 /** The Streams adapter keeps its subscriber private. It subscribes only for queries, and a moment after its constructor. */
 function guardStreamsAdapters() {
   for (const [file, module] of Object.entries(require.cache ?? {})) {
@@ -174,12 +233,14 @@ function createSubscriber(OldAdapter, namespace) {
   const adapter = constructAdapter(OldAdapter, namespace, (created) => {
     guardClients(created);
     muteHeartbeatAdapter(created);
+    routeRequests(created);
   });
-  if (adapter.constructor.name === "RedisStreamsAdapter") {
+  if (adapter.requestChannel && adapter.onrequest && adapter.subClient) subscribeToRequests(adapter);
+  if (isStreamsAdapter(adapter)) {
     guardStreamsAdapters();
     streamReaders.add(adapter.uid);
   }
   return adapter;
 }
 
-module.exports = { constructAdapter, createSubscriber, warnOfFailure };
+module.exports = { constructAdapter, createSubscriber, missesServerEvents, warnOfFailure };

@@ -519,7 +519,9 @@ class Dispatcher {
   #serverEvent([, name, args, q]) {
     const isWrapped = args[0] === PAST_ADAPTER_EVENT;
     const namespace = this.worker.server._nsps.get(name);
-    if (isWrapped && (this.worker.options.keepsAdapter || !namespace))
+    // A worker that only reads the adapter gets the events without acks from there.
+    const comesThroughAdapter = this.worker.options.keepsAdapter || (q === 0 && namespace?.adapter.readsServerEvents);
+    if (isWrapped && (comesThroughAdapter || !namespace))
       return q === 0 ? undefined : this.link.send("server_answer", q, [[]]);
     if (isWrapped) args.shift();
     let isAnswered = false;

@@ -90,6 +90,22 @@ class BridgedManager:
         """Gets each call that arrives through the queue."""
         raise NotImplementedError
 
+    async def _carry_out(self, message: Message) -> None:
+        """Applies a call from the queue to this worker's own sockets. Other workers and servers get it too."""
+        bridge, sid, room = self.bridge, message.get("sid"), message.get("room")
+        namespace = message.get("namespace") or "/"
+        match message["method"]:
+            case "emit":
+                await self._decode_emit(message)
+            case "close_room":
+                for socket in bridge.registry.participants(namespace, [room]):
+                    bridge.change_room("leave", socket.sid, room, namespace, None, writes_early=False)
+            case "disconnect" if bridge.registry.get(sid, namespace):
+                await bridge.disconnect(sid, namespace, None)
+            case "enter_room" | "leave_room" as call if bridge.registry.get(sid, namespace):
+                kind = "join" if call == "enter_room" else "leave"
+                bridge.change_room(kind, sid, room, namespace, None, writes_early=False)
+
     async def _decode_emit(self, message: Message) -> None:
         """The manager decodes the message, and then calls `_deliver`."""
         await self.bridge.runner.call(self._class._handle_emit, self._manager, message)

@@ -60,19 +60,7 @@ class KeptManager(BridgedManager):
         if time.monotonic() - self._reported_at >= REPORT_SECONDS:
             self._reported_at = time.monotonic()
             log.warning("%s: %s", STILL_SENDS, describe(message))
-        bridge, sid, room = self.bridge, message.get("sid"), message.get("room")
-        namespace = message.get("namespace") or "/"
-        match message["method"]:
-            case "emit":
-                await self._decode_emit(message)
-            case "close_room":
-                for socket in bridge.registry.participants(namespace, [room]):
-                    bridge.change_room("leave", socket.sid, room, namespace, None, writes_early=False)
-            case "disconnect" if bridge.registry.get(sid, namespace):
-                await bridge.disconnect(sid, namespace, None)
-            case "enter_room" | "leave_room" as call if bridge.registry.get(sid, namespace):
-                kind = "join" if call == "enter_room" else "leave"
-                bridge.change_room(kind, sid, room, namespace, None, writes_early=False)
+        await self._carry_out(message)
 
     async def _catch_up(self, message: Message) -> None:
         """Holds the queue back until this worker knows of a change of rooms that another worker has awaited.

@@ -1,4 +1,4 @@
-"""Receives the emits that other services publish to the application's queue, for this worker's own sockets."""
+"""Receives the calls that other services publish to the application's queue, for this worker's own sockets."""
 
 import logging
 import sys
@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING, Any
 
 from ..settings import log, print_notice
-from .bridged_manager import SERVED, BridgedManager, Message, describe
+from .bridged_manager import SERVED, BridgedManager, Message
 from .queues import manager_for_reading
 
 if TYPE_CHECKING:
@@ -14,16 +14,12 @@ if TYPE_CHECKING:
 
 RETRY_SECONDS = 2
 REPLACED_QUEUE = (
-    "the cluster replaces the message queue, so this worker only receives emits from it, and does not publish its "
+    "the cluster replaces the message queue, so this worker only receives calls from it, and does not publish its "
     "own. If other servers on that queue still have clients, set FLOTILLA_ADAPTER=keep"
 )
 UNREACHABLE = (
     "the message queue cannot be read (%s), so emits that other services publish there do not reach clients until that "
     "is fixed. If no service does that, remove client_manager or message_queue. This warning is not repeated"
-)
-UNREAD_CALL = (
-    "another service has sent %s through the message queue, but workers accept only emits from the queue. Use "
-    "flotilla_socketio.Emitter in that service, or set FLOTILLA_ADAPTER=keep in all workers"
 )
 
 
@@ -91,13 +87,10 @@ class QueueReader(BridgedManager):
 
     async def _receive(self, message: Message) -> None:
         bridge = self.bridge
-        # After a release, the next worker delivers the same emit to the sockets of this one.
+        # After a release, the next worker carries out the same call for the sockets of this one.
         if message.get(SERVED) or bridge.queue_reader is not self or not bridge.holds_sockets:
             return
-        if message["method"] == "emit":
-            await self._decode_emit(message)
-        else:
-            bridge.warn_once("unread call", UNREAD_CALL % describe(message))
+        await self._carry_out(message)
 
 
 def open_reader(bridge: "Bridge", given: object) -> QueueReader | None:
