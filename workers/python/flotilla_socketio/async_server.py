@@ -192,7 +192,7 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         if kept := self._kept_for_emit(rooms, session, ignore_queue):
             await kept.emit(event, data, namespace or "/", rooms, skip_sid, callback, direct)
             await self._pace(kept.bridge)
-        elif emitter := self._pushing(is_local=ignore_queue):
+        elif emitter := self._pushing(is_local=ignore_queue and session is None):
             await without_blocking(emitter.emit, event, data, namespace, rooms, skip_sid, callback, session=session)
         elif bridge := self.bridge:
             bridge.emit(event, data, namespace or "/", rooms, skip_sid, callback, ignore_queue, session, direct)

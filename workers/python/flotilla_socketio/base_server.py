@@ -124,8 +124,11 @@ class BaseServer:
         if self._write_only_manager and has_other_channel(self._write_only_manager):
             self._use_queue(self._write_only_manager)
         two_servers.check_use(self)
+        # A local call is only for the clients of this process.
+        if is_local:
+            return None
         if self.bridge and not self._emitter:
-            if role() == "job" and not is_local:
+            if role() == "job":
                 raise ConfigurationError(JOB_WITHOUT_PUSH)
             unsent_calls.watch_exit()
             self.bridge.warn_once("push", "an emit waits for the start of the server. In a job, set FLOTILLA_PUSH_URL")
@@ -201,7 +204,7 @@ class BaseServer:
             return
         if kept := self._kept(session, is_local or self._is_own(sid, namespace)):
             await kept.disconnect(sid, namespace or "/")
-        elif emitter := self._pushing():
+        elif emitter := self._pushing(is_local and session is None):
             await self._push(emitter.disconnect, sid, namespace, session=session)
         elif self.bridge:
             await self.bridge.disconnect(sid, namespace or "/", session)

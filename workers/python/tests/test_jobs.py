@@ -3,6 +3,9 @@
 import os
 import subprocess
 import sys
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
@@ -47,3 +50,42 @@ def test_declared_job_without_the_http_api_fails_at_its_first_call(tmp_path: Pat
     job = run_job(tmp_path, f"{code}; print('continued')", FLOTILLA_ROLE="job")
     assert ("continued" in job.stdout) is not is_refused
     assert ("ConfigurationError: FLOTILLA_ROLE is job" in job.stderr) is is_refused
+
+
+@pytest.fixture
+def http_api() -> Iterator[tuple[str, list[str]]]:
+    """The URL of a stand-in for the HTTP API, and the bodies that it has received."""
+    bodies: list[str] = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            bodies.append(self.rfile.read(int(self.headers["Content-Length"])).decode())
+            self.send_response(200)
+            self.send_header("Content-Length", "2")
+            self.end_headers()
+            self.wfile.write(b"{}")
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}", bodies
+        server.shutdown()
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "sio.emit('private', ignore_queue=True)",
+        "import asyncio; asyncio.run(flotilla_socketio.AsyncServer().emit('private', ignore_queue=True))",
+        "queue.emit('private', 1, ignore_queue=True); queue.disconnect('private', ignore_queue=True)",
+        "other = flotilla_socketio.Server(client_manager=queue, async_mode='threading'); "
+        "other.emit('private', ignore_queue=True); other.disconnect('private', ignore_queue=True)",
+    ],
+)
+def test_local_call_of_a_job_does_not_reach_the_cluster(
+    tmp_path: Path, http_api: tuple[str, list[str]], code: str
+) -> None:
+    url, bodies = http_api
+    queue = f"flotilla_socketio.install(); import socketio; queue = socketio.RedisManager({url!r}, write_only=True)"
+    job = run_job(tmp_path, f"{queue}\n{code}\nqueue.emit('public', 1)", FLOTILLA_PUSH_URL=url)
+    assert job.returncode == 0, job.stderr
+    assert ["public" in body and "private" not in body for body in bodies] == [True]

@@ -100,7 +100,11 @@ class Emitter:
 
         With `count`, returns the number of connected sockets that match. It returns `None` if the cluster already knew
         the call's idempotency key, because it does not store the first attempt's count.
+
+        `ignore_queue` limits an emit without `session` to the clients of this process, and an emitter has none.
         """
+        if ignore_queue and session is None:
+            return 0 if count else None
         if callback is not None:
             raise RuntimeError("Only a server that runs as a worker can emit with a callback")
         args = encode(arguments(data), self.json)
@@ -162,6 +166,8 @@ class Emitter:
         ignore_queue: bool = False,
         idempotency_key: str | None = None,
     ) -> None:
+        if ignore_queue and session is None:
+            return
         self._change("disconnect", sid, namespace, session, idempotency_key)
 
     def reconnect(
