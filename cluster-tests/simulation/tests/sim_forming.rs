@@ -239,11 +239,11 @@ fn list_of_users_stays_right_and_a_broken_worker_stops_nobody() {
 }
 
 #[test]
-fn users_stay_connected_through_the_leases_of_two_crashed_workers() {
+fn users_stay_connected_through_the_leases_of_crashed_workers() {
     // Every tenth seed has placement and `seamless`.
     let seeds = SEEDS.map(|seed| 10 * seed);
-    let arguments = ["--users", "--user-fault", "crash-last-worker"];
-    assert_case_is_handled(seeds, &arguments, "waits-for-workers-add-up", "has lost its socket");
+    let arguments = ["--users", "--user-fault", "crash-in-a-row"];
+    assert_case_is_handled(seeds, &arguments, "waits-for-workers-add-up", "was closed");
 }
 
 #[test]

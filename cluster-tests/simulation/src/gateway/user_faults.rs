@@ -42,6 +42,8 @@ pub enum UserFault {
     CutOffWorker,
     /// `CutOffNode`, for the leader, just when a worker has left another node.
     CutOffDuringMove,
+    /// `CrashLastWorker`, just after that worker's previous crash. Users wait for three leases.
+    CrashInARow,
 }
 
 impl UserFault {
@@ -128,6 +130,13 @@ impl Trial<'_> {
             UserFault::FailLogins => self.break_logins(worker, LoginFault::Fail)?,
             UserFault::HangLogins => self.break_logins(worker, LoginFault::Hang)?,
             UserFault::CrashLastWorker => self.crash_workers(worker)?,
+            UserFault::CrashInARow => {
+                self.crash_worker(worker);
+                self.settle()?;
+                self.sim.bounce(WORKERS[worker]);
+                self.await_workers()?;
+                self.crash_workers(worker)?
+            }
         }
         self.await_workers()?;
         self.settle()?;
