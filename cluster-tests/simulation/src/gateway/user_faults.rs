@@ -128,7 +128,11 @@ impl Trial<'_> {
             }
             UserFault::CutConnections => self.cut_all_connections(worker)?,
             UserFault::FailLogins => self.break_logins(worker, LoginFault::Fail)?,
-            UserFault::HangLogins => self.break_logins(worker, LoginFault::Hang)?,
+            UserFault::HangLogins => {
+                // Hanging logins count as load, which limits their number at a node with few users.
+                self.gather_users(machine)?;
+                self.break_logins(worker, LoginFault::Hang)?
+            }
             UserFault::CrashLastWorker => self.crash_workers(worker)?,
             UserFault::CrashInARow => {
                 self.crash_worker(worker);
@@ -220,6 +224,15 @@ impl Trial<'_> {
         self.wait(1000)
     }
 
+    /// Lets all users reconnect to one machine.
+    fn gather_users(&mut self, machine: usize) -> Result<(), String> {
+        self.setup.users().only_machine = Some(machine);
+        self.cut_connections(|user| user.machine != Some(machine), 0);
+        self.settle()?;
+        self.setup.users().only_machine = None;
+        Ok(())
+    }
+
     fn refuse_worker(&mut self, worker: usize) -> Result<(), String> {
         // Workers that began at the same node have spread by then.
         self.wait(1500)?;
@@ -228,10 +241,7 @@ impl Trial<'_> {
         let unused = (0..MACHINES).find(|it| !used.contains(it)).expect("one is left");
         let (source, target) =
             if used.contains(&leader) { (unused, leader) } else { (leader, used[worker]) };
-        self.setup.users().only_machine = Some(source);
-        self.cut_connections(|user| user.machine != Some(source), 0);
-        self.settle()?;
-        self.setup.users().only_machine = None;
+        self.gather_users(source)?;
         // While the log stands still, a recovery waits for the old node for longer than the lease.
         *lock(&self.setup.jobs) = [Some(Job::Emit); WORKERS.len()];
         self.refuse_link(source, target, 2800)?;
