@@ -70,7 +70,7 @@ describe("a Python worker", { concurrency: 4 }, () => {
       link.send(...Array(1000).fill(event(1, 0, "note", "ran-1")));
       link.ws.close();
       await says(/disconnect s1/);
-      const left = () => Number(/before (\d+) events/.exec(worker.output)?.[1] ?? 0);
+      const left = () => Number(/before (\d+) client events/.exec(worker.output)?.[1] ?? 0);
       await until("all events", () => worker.output.split("ran-1").length - 1 + left() === 1000);
     });
 
