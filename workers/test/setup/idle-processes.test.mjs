@@ -191,15 +191,12 @@ describe("a process with FLOTILLA_URL", { concurrency: 6 }, () => {
     });
   }
 
-  for (const [command, advice, exit] of [
-    [python(`sio.start(); sio.emit("news")`), /FLOTILLA_PUSH_URL/, 120],
-    [node(`io.start().then(() => io.emit("news"))`), /socket.io\/emitter/, 1],
-  ]) {
+  for (const command of [python(`sio.start(); sio.emit("news")`), node(`io.start().then(() => io.emit("news"))`)]) {
     test(`${command[0]} never starts with the role job, and refuses an unknown role`, async (t) => {
       const FLOTILLA_URL = (await scriptedNode(t)).workersUrl;
       const [job, unknown] = ["job", "web"].map((role) => launch(t, command, { FLOTILLA_URL, FLOTILLA_ROLE: role }));
-      assert.deepEqual(await within("the ends", Promise.all([job.ended, unknown.ended])), [exit, 1]);
-      assert.match(job.output, advice);
+      assert.deepEqual(await within("the ends", Promise.all([job.ended, unknown.ended])), [1, 1]);
+      assert.match(job.output, /FLOTILLA_ROLE is job.*FLOTILLA_PUSH_URL/);
       assert.doesNotMatch(job.output, /becomes a worker/);
       assert.match(unknown.output, /FLOTILLA_ROLE is .web.. Set it to worker or job/);
     });
