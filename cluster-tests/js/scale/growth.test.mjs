@@ -36,7 +36,7 @@ test("six nodes deliver large entries, also after their leader has stopped or cr
     await load();
     const leader = await until("a leader", findLeader);
     // The cluster has grown node by node, so the first followers had to move to these threads.
-    const threads = availableParallelism() > 1 ? 1 : 0;
+    const threads = availableParallelism() > 1 ? 2 : 0;
     assert.ok(threadsNamed(leader, "raft-send").length >= threads);
     await leader.stop(signal);
     assert.doesNotMatch(leader.output, /not closed in time|panicked/);

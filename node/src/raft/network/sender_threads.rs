@@ -15,9 +15,8 @@ use crate::util::lock::Lock as _;
 /// In a smaller cluster, waking another thread costs about as much as it saves.
 const MIN_MEMBERS: usize = 5;
 
-/// So many followers share the wake-up of a thread. With small packets, sending to eight followers
-/// takes about as much CPU time as the leader's consensus thread, so more threads would not help.
-const FOLLOWERS_PER_THREAD: usize = 8;
+/// So many followers share the wake-up of a thread.
+const FOLLOWERS_PER_THREAD: usize = 4;
 
 /// A thread starts with its first connection, so a node that has never led has none.
 #[derive(Debug, Default)]
@@ -82,7 +81,7 @@ mod tests {
 
     #[test]
     fn threads_grow_with_the_followers_up_to_the_cores() {
-        for (cores, members, threads) in [(8, 4, 0), (1, 9, 0), (8, 9, 1), (8, 10, 2), (2, 25, 2)] {
+        for (cores, members, threads) in [(8, 4, 0), (1, 9, 0), (8, 5, 1), (8, 9, 2), (2, 15, 2)] {
             let senders = SenderThreads::default();
             senders.use_cores(cores);
             senders.set_members(members);
