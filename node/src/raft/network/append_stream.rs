@@ -33,9 +33,6 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Larger entries leave only when the follower has said that they fit its log.
 const MAX_BLIND_BYTES: usize = 64 << 10;
 
-/// How many replies are read before openraft gets the newest one.
-const MAX_READY_REPLIES: usize = 32;
-
 type Request = AppendEntriesRequest<TypeConfig>;
 
 /// What the requests of a stream tell its replies.
@@ -124,20 +121,6 @@ pub(in crate::raft) fn up_to_first_failure<T, R, E>(
     })
 }
 
-/// Skips each confirmation that is followed by another one which has already arrived.
-///
-/// A spare follower confirms the requests of many rounds together. The last confirmation covers the
-/// others, and each one would cost openraft's core two notifications.
-pub(super) fn skip_covered_confirmations<T, R, E>(
-    results: impl Stream<Item = Result<Result<T, R>, E>>,
-) -> impl Stream<Item = Result<Result<T, R>, E>> {
-    results.ready_chunks(MAX_READY_REPLIES).flat_map(|mut ready| {
-        let confirmations = ready.iter().take_while(|result| matches!(result, Ok(Ok(_)))).count();
-        ready.drain(..confirmations.saturating_sub(1));
-        stream::iter(ready)
-    })
-}
-
 /// The messages for `requests`, until the stream is `abandoned`.
 fn to_wire(
     requests: Outgoing<Request>,
@@ -221,21 +204,6 @@ mod tests {
             let results = stream::iter([Ok(Ok(1)), failure, failure]).chain(stream::pending());
             let read = up_to_first_failure(results).collect::<Vec<_>>().now_or_never();
             assert_eq!(read, Some(vec![Ok(Ok(1)), failure]));
-        }
-    }
-
-    #[test]
-    fn only_the_newest_confirmation_and_the_failure_behind_it_are_forwarded() {
-        let forwarded = |results: &[Result<Result<u32, char>, char>]| {
-            let results = stream::iter(results.to_vec()).chain(stream::pending());
-            let mut results = pin!(skip_covered_confirmations(results));
-            std::iter::from_fn(|| results.next().now_or_never().flatten()).collect::<Vec<_>>()
-        };
-        assert_eq!(forwarded(&[Ok(Ok(1))]), [Ok(Ok(1))]);
-        assert_eq!(forwarded(&[Ok(Ok(1)), Ok(Ok(2)), Ok(Ok(3))]), [Ok(Ok(3))]);
-        for failure in [Err('e'), Ok(Err('c'))] {
-            assert_eq!(forwarded(&[failure]), [failure]);
-            assert_eq!(forwarded(&[Ok(Ok(1)), Ok(Ok(2)), failure]), [Ok(Ok(2)), failure]);
         }
     }
 

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use tracing::{info, warn};
 
-use super::append_stream::{AppendReplies, skip_covered_confirmations, up_to_first_failure};
+use super::append_stream::{AppendReplies, up_to_first_failure};
 use super::client_pool::{ClientPool, ConnectionKind, NodeClient};
 use super::commit_notices::{hold_until_committed, time_commits};
 use super::heartbeat_stream::HeartbeatStream;
@@ -230,7 +230,7 @@ impl RaftConnection {
             };
             Some((result, (replies, client_pool)))
         });
-        Ok(Box::pin(skip_covered_confirmations(up_to_first_failure(results.boxed()))))
+        Ok(Box::pin(up_to_first_failure(results.boxed())))
     }
 
     /// Logs when the node has accepted no stream of entries for a while, and when that ends.
