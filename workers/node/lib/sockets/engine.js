@@ -88,7 +88,7 @@ class Engine extends official.Engine {
   #generateId = super.generateId;
   /** @type {Middleware} that of the package `cors` */
   #runCors = new official.Engine({
-    cors: (request, done) => guardCors(this.opts.cors)(request, /** @type {any} */ (done)),
+    cors: (/** @type {any} */ request, /** @type {any} */ done) => guardCors(this.opts.cors)(request, done),
     wsEngine: UpgradeAcceptor,
   })["middlewares"][0];
   #proxy;

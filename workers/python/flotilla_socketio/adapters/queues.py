@@ -76,6 +76,8 @@ class ManagerMembers:
         return self._create_original()
 
     def _route_calls(self, emitter: Emitter | AsyncEmitter) -> None:
+        manager: object = self
+
         def routed(name: str) -> Callable[..., object]:
             # A write-only manager is its own emitter, so its method is read before it is replaced.
             emitter_method = getattr(emitter, CALLS[name])
@@ -84,7 +86,7 @@ class ManagerMembers:
                 if has_other_channel(self):
                     check_no_filter(self, options)
                     return getattr(self._original, name)(*args, **options)
-                route = emitter if emitter is self else choose_route(self, emitter, options)
+                route = emitter if emitter is manager else choose_route(self, emitter, options)
                 return (emitter_method if route is emitter else getattr(route, CALLS[name]))(*args, **options)
 
             async def call_async(*args: object, **options: object) -> object:
