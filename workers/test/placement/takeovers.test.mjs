@@ -2,9 +2,10 @@
 // SEED=n chooses other orders of the faults, other lengths of the shutdown code, and the web server for Python.
 
 import assert from "node:assert/strict";
-import { readFileSync, writeFileSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { describe, test } from "node:test";
+import { after, describe, test } from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 import { Network } from "../lib/routes.mjs";
 import { addressReserver } from "../lib/ports.mjs";
@@ -34,9 +35,13 @@ const LONGEST_SAVE_MS = 10_000;
 /** A deployment stops three workers, and each stop can restart all three. */
 const MAX_STARTS_PER_FAULT = 12;
 
+// Removed after all tests, because a worker writes its notes until the last hook of its test.
+const ROOT = mkdtempSync(join(tmpdir(), "flotilla-notes-"));
+after(() => rmSync(ROOT, { recursive: true }));
+
 async function startSite(t, [command, KIND], settings) {
   const cluster = await startCluster(t, 1, { ...SINGLE, ...settings });
-  const NOTES = join(cluster.directory, "notes.json");
+  const NOTES = join(mkdtempSync(join(ROOT, "site-")), "notes.json");
   writeFileSync(NOTES, "[]");
   return {
     cluster,
