@@ -15,7 +15,7 @@ const { watchNest } = require("./sockets/nestjs");
 const official = require("./official");
 const { noteReadAdapter, warnOfOldEmitter } = require("./adapters/old-senders");
 const { isChosenServer, readOptions, role } = require("./options");
-const { checkAdapter } = require("./adapters/own-adapter");
+const { checkAdapterClass } = require("./adapters/own-adapter");
 const { checkParser, createReviver } = require("./process/parsers");
 const { ReadingAdapter } = require("./adapters/reading-adapter");
 const { noteAdapter } = require("./adapters/redis-key");
@@ -29,6 +29,8 @@ const { Worker } = require("./worker");
 const OWN_ENGINE =
   "Clients of the engine in io.bind(engine) cannot connect, because the nodes hold the connections. " +
   "Call io.start() when the handlers are ready, and send the clients to the nodes: by their URL, or by a load balancer that sends /socket.io/ there";
+const INITIAL_PACKET =
+  "The option initialPacket cannot work, because the nodes open the connections. Remove it, and emit in the connection handler";
 
 /** @type {WeakMap<object, Worker>} by server, unless it runs without a cluster */
 const workersByServer = new WeakMap();
@@ -108,7 +110,7 @@ class Server extends official.Server {
     // The constructor of Socket.IO sets the first adapter, before this class has its fields.
     if (args.length === 0 || !super.adapter() || !this.#worker) return super.adapter(...args);
     const { keepsAdapter } = this.#worker.options;
-    if (!keepsAdapter) checkAdapter(args[0]);
+    if (!keepsAdapter) checkAdapterClass(args[0]);
     this.#worker.oldAdapter = args[0];
     if (keepsAdapter) {
       for (const namespace of this._nsps.values()) namespace.adapter.keep(args[0]);
@@ -183,9 +185,10 @@ class Server extends official.Server {
 
   /**
    * @param {Worker} worker
-   * @param {object} options
+   * @param {Partial<import("socket.io").ServerOptions>} options
    */
   #configureEngine({ engine }, options) {
+    if (options.initialPacket) throw new Error(INITIAL_PACKET);
     engine.configure(options);
     // Socket.IO runs this for the client's script. The engine's middleware survives an exception of `cors.origin`.
     this._corsMiddleware = engine.corsMiddleware;
@@ -268,7 +271,12 @@ class Server extends official.Server {
     const hidesContext = this.#mayBeAttachedByRequest || mayBeInRequest(this.httpServer);
     const start = () => {
       const linked = worker.start();
-      this.#readOldAdapter();
+      try {
+        this.#readOldAdapter();
+      } catch (refusal) {
+        worker.stop();
+        return linked.then(() => Promise.reject(refusal));
+      }
       return linked;
     };
     return hidesContext ? outsideRequests(start) : start();

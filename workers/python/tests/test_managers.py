@@ -116,14 +116,15 @@ def test_room_that_is_no_string_is_found_by_its_name(server, room):
     assert not registry._other_keys
 
 
+@pytest.mark.parametrize("method", ["emit", "leave_room", "basic_leave_room", "close_room", "connect", "disconnect"])
 @pytest.mark.parametrize("base", [socketio.Manager, MANAGERS["RedisManager"]])
-def test_server_refuses_only_a_manager_that_can_choose_recipients(monkeypatch, base):
+def test_server_refuses_only_a_manager_that_can_choose_recipients(monkeypatch, base, method):
     monkeypatch.setenv("FLOTILLA_URL", NODE_URL)
     monkeypatch.setattr("flotilla_socketio.base_server.launch", Mock())
-    filtering = type("Filtering", (base,), {"emit": Mock(), "__module__": "app"})
-    with pytest.raises(ConfigurationError, match="Filtering has its own emit"):
+    filtering = type("Filtering", (base,), {method: Mock(), "__module__": "app"})
+    with pytest.raises(ConfigurationError, match=f"Filtering has its own {method}"):
         Server(client_manager=filtering(), async_mode="threading")
     harmless = type("Harmless", (base,), {"_publish": Mock(), "_handle_emit": Mock(), "__module__": "app"})
     server = Server(client_manager=harmless(), async_mode="threading")
-    with pytest.raises(ConfigurationError, match="Filtering has its own emit"):
+    with pytest.raises(ConfigurationError, match=f"Filtering has its own {method}"):
         server.manager = filtering()

@@ -15,7 +15,7 @@ import { Cluster, Process, path, until, within } from "../lib/cluster.mjs";
 import { declared } from "../lib/declared.mjs";
 import { admit, scriptedServer, verdictOf } from "../lib/scripted-server.mjs";
 import { scriptedNode } from "../lib/scripted.mjs";
-import { nextWarning, serve } from "../lib/servers.mjs";
+import { connected, nextWarning, serve } from "../lib/servers.mjs";
 
 const require = createRequire(import.meta.url);
 const parser = require("socket.io-parser");
@@ -31,7 +31,6 @@ const WARNING_OPTIONS = {
   addTrailingSlash: [false, "add_trailing_slash = false"],
   connectionStateRecovery: [{}, "\\[recovery\\]"],
   httpRequestBodyTimeout: [1000, "httpRequestBodyTimeout has no effect"],
-  initialPacket: ["2", "initialPacket has no effect"],
   maxBufferedChunks: [1, "maxBufferedChunks has no effect"],
   parser: [msgpackParser, 'parser = "msgpack"'],
   path: ["/live", 'path = "/live"'],
@@ -56,6 +55,7 @@ const CONNECTION_OPTIONS = {
   upgradeTimeout: [3000, { upgrade_timeout_ms: 3000 }],
 };
 const valuesOf = (table) => Object.fromEntries(Object.entries(table).map(([name, [value]]) => [name, value]));
+const REFUSED_OPTIONS = { initialPacket: "2" };
 const WORKING_OPTIONS = {
   adapter: class {},
   cleanupEmptyChildNamespaces: true,
@@ -65,15 +65,16 @@ const WORKING_OPTIONS = {
   destroyUpgradeTimeout: 1,
 };
 
-test("each option works, prints its setting, or warns", async (t) => {
+test("each option works, prints its setting, warns, or is refused", async (t) => {
   const all = [
     ...declared("engine.io/build/server", "AttachOptions", "ServerOptions"),
     ...declared("socket.io/dist/index", "ServerOptions"),
   ];
   assert.deepEqual(
     new Set(all),
-    new Set(Object.keys({ ...WARNING_OPTIONS, ...CONNECTION_OPTIONS, ...WORKING_OPTIONS })),
+    new Set(Object.keys({ ...WARNING_OPTIONS, ...CONNECTION_OPTIONS, ...REFUSED_OPTIONS, ...WORKING_OPTIONS })),
   );
+  await assert.rejects(scriptedServer(t, {}, REFUSED_OPTIONS), /initialPacket cannot work/);
   const warned = Object.values(WARNING_OPTIONS).map(([, text]) => nextWarning(t, new RegExp(text)));
   await scriptedServer(t, {}, valuesOf(WARNING_OPTIONS));
   await Promise.all(warned);
@@ -125,7 +126,7 @@ test("each member exists, and those without an effect warn", async (t) => {
   for (const [text, use] of [
     ["generateId", () => (io.engine.generateId = () => "id")],
     ["onWebTransportSession", () => io.engine.onWebTransportSession({})],
-    ["conn.send", () => socket.conn.write("2[]").send("2[]")],
+    ["conn.send", () => socket.conn.write("text").send("2[").send('2/other,["news"]')],
     ["onconnection", () => io.connectTimeout(1).onconnection({ on() {} })],
     ...listeners(io.engine, ["drain", "flush"]),
     ...listeners(socket.conn, ["data", "flush", "heartbeat", "message", "packet", "upgrading"]),
@@ -291,4 +292,16 @@ test("rooms work through a Proxy of a socket", async (t) => {
   socket.to("deck").emit("hello");
   assert.deepEqual([...socket.rooms], ["s1", "deck"]);
   await link.take("emit");
+});
+
+test("an event that the application has encoded reaches the client through socket.conn", async (t) => {
+  const io = await serve(t, cluster);
+  for (const [namespace, prefix] of Object.entries({ "/": "2", "/chat": "2/chat," })) {
+    const [client, socket] = await connected(t, io.of(namespace), cluster.nodes[0].url + namespace);
+    const seen = [];
+    client.on("news", (value) => seen.push(value));
+    await new Promise((resolve) => socket.conn.write(`${prefix}["news",1]`).send(`${prefix}["news",2]`, {}, resolve));
+    await until("both events", () => seen.length === 2);
+    assert.deepEqual(seen, [1, 2]);
+  }
 });

@@ -6,6 +6,7 @@ import { EventEmitter, once } from "node:events";
 import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { test } from "node:test";
+import { runInThisContext } from "node:vm";
 import { Server } from "@flotilla/socket.io";
 import { Emitter } from "@flotilla/socket.io/emitter";
 import { RedisAdapter, createAdapter, createShardedAdapter } from "@socket.io/redis-adapter";
@@ -15,7 +16,7 @@ import Redis from "ioredis";
 import { Server as OfficialServer } from "socket.io";
 import { Adapter, SessionAwareAdapter } from "socket.io-adapter";
 import { ask, connect, next } from "../lib/clients.mjs";
-import { path, startCluster, untilWorkers } from "../lib/cluster.mjs";
+import { path, startCluster, untilWorkers, within } from "../lib/cluster.mjs";
 import { declared } from "../lib/declared.mjs";
 import { printedWarnings } from "../lib/printed-warnings.mjs";
 import { startRedis } from "../lib/redis.mjs";
@@ -188,4 +189,67 @@ test("an own adapter that can choose recipients is refused, and one that connect
   }
   for (const accepted of [Adapter, SessionAwareAdapter, RedisAdapter, class extends RedisAdapter {}, Bus])
     io.adapter(accepted);
+  class Tenant extends RedisAdapter {
+    delSockets() {}
+    serverSideEmit() {}
+  }
+  assert.throws(() => io.adapter(Tenant), /adapter Tenant has its own delSockets/);
+});
+
+test("a factory whose adapter can choose recipients is refused", async (t) => {
+  printedWarnings(t);
+  const client = Object.assign(new EventEmitter(), { psubscribe() {}, subscribe() {} });
+  class Tenant extends RedisAdapter {
+    broadcast() {}
+  }
+  const factories = {
+    "Tenant has its own broadcast": function (namespace) {
+      return new Tenant(namespace, client, client);
+    },
+    "Adapter has its own addAll": function (namespace) {
+      return Object.assign(new Adapter(namespace), { addAll() {} });
+    },
+  };
+  for (const [message, adapter] of Object.entries(factories)) {
+    const io = new Server({ adapter, flotilla: { url: (await scriptedNode(t)).workersUrl } });
+    t.after(() => io.close());
+    await assert.rejects(within("the refusal", io.start()), new RegExp(message));
+    const running = await scriptedServer(t);
+    assert.throws(() => running.io.adapter(adapter), new RegExp(message));
+  }
+});
+
+test("a factory may wrap an official adapter, or come from a package that hides its class", async (t) => {
+  printedWarnings(t);
+  const redis = new Redis((await startRedis(t)).url);
+  const copies = t.mock.method(redis, "duplicate").mock;
+  const official = [createAdapter(redis, redis.duplicate()), createShardedAdapter(redis, redis.duplicate())];
+  const wrapped = [...official, createStreamsAdapter(redis)].map(
+    (create) =>
+      function (namespace) {
+        return create(namespace);
+      },
+  );
+  const code = `(Adapter) => {
+    class Hidden extends Adapter { broadcast() {} }
+    return function (namespace) { return new Hidden(namespace); };
+  }`;
+  const hidden = runInThisContext(code, { filename: "/node_modules/bus/index.js" })(Adapter);
+  try {
+    for (const adapter of [...wrapped, hidden]) await (await scriptedServer(t, {}, { adapter })).io.close();
+  } finally {
+    for (const client of [redis, ...copies.calls.map(({ result }) => result)]) client.disconnect();
+  }
+});
+
+test("a factory may return the server's own adapter, unless it replaces a method", async (t) => {
+  printedWarnings(t);
+  const { io } = await scriptedServer(t);
+  const Own = io.adapter();
+  const factory = (members) =>
+    function (namespace) {
+      return Object.assign(new Own(namespace), members);
+    };
+  io.adapter(factory({ label: "shop" }));
+  assert.throws(() => io.adapter(factory({ broadcast() {} })), /has its own broadcast/);
 });

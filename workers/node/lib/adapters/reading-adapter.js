@@ -3,6 +3,7 @@
 "use strict";
 
 const { BridgedAdapter, SERVED, socketChanges } = require("./bridged-adapter");
+const { checkAdapterObject } = require("./own-adapter");
 const { channelOf } = require("../process/program");
 const { createSubscriber, missesServerEvents, warnOfFailure } = require("./subscriptions");
 const { printOnce } = require("../warnings");
@@ -54,14 +55,30 @@ class ReadingAdapter extends BridgedAdapter {
 
   /**
    * Runs the application's adapter only while the worker runs. A job that imports the application does not subscribe,
-   * and the adapter's timers do not keep a stopped worker alive.
+   * and the adapter's timers do not keep a stopped worker alive. Throws if that adapter can choose recipients.
    */
   readOldAdapter() {
     const OldAdapter = this.#worker.isStarted ? this.#worker.oldAdapter : undefined;
     if (OldAdapter === this.#OldAdapter) return;
     this.close();
     this.#OldAdapter = OldAdapter;
-    if (OldAdapter) this.#subscribe(OldAdapter).catch(warnOfFailure);
+    if (!OldAdapter) return;
+    let subscriber;
+    try {
+      subscriber = createSubscriber(OldAdapter, emptyViewOf(this.nsp));
+    } catch (error) {
+      return warnOfFailure(error);
+    }
+    const { adapter: old, isOfPackage } = subscriber;
+    if (!old.broadcast) return;
+    this.#old = old instanceof BridgedAdapter ? undefined : old;
+    try {
+      if (!isOfPackage) checkAdapterObject(old);
+    } catch (error) {
+      this.close();
+      throw error;
+    }
+    if (this.#old) this.#subscribe(old).catch(warnOfFailure);
   }
 
   /** Whether the server-side events without acks that other servers publish arrive through the application's adapter. */
@@ -69,11 +86,8 @@ class ReadingAdapter extends BridgedAdapter {
     return Boolean(this.#old) && !missesServerEvents(this.#old);
   }
 
-  /** @param {unknown} OldAdapter */
-  async #subscribe(OldAdapter) {
-    const old = createSubscriber(OldAdapter, emptyViewOf(this.nsp));
-    if (!old.broadcast || old instanceof BridgedAdapter) return;
-    this.#old = old;
+  /** @param {any} old the application's adapter */
+  async #subscribe(old) {
     this.#worker.channel = channelOf(old);
     this.bridge(old, {
       broadcast: (packet, options) => this.#receive(options, (handles) => this.emitToClients(packet, options, handles)),

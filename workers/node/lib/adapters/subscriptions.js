@@ -3,11 +3,15 @@
 "use strict";
 
 const { EventEmitter } = require("node:events");
+const { getCallSites } = require("node:util");
 const { printOnce } = require("../warnings");
 
 /** The methods of ioredis and node-redis, such as `psubscribe` and `sUnsubscribe`. */
 const SUBSCRIPTION_METHOD = /^[ps]?(un)?subscribe$/i;
 const STREAMS_UTIL_FILE = /[\\/]@socket\.io[\\/]redis-streams-adapter[\\/]dist[\\/]util\.js$/;
+const OWN_FILE = /[\\/]lib[\\/]adapters[\\/]subscriptions\.js$/;
+const PACKAGE_FILE = /^node:|[\\/]node_modules[\\/]/;
+const MAX_CONSTRUCTOR_FRAMES = 50;
 
 /** @type {WeakMap<object, object>} the result of `guard` for each Redis client */
 const guardedClients = new WeakMap();
@@ -225,12 +229,22 @@ function constructAdapter(OldAdapter, namespace, prepare) {
   }
 }
 
+/** Whether the factory and the constructors that `constructAdapter` is running all belong to installed packages. */
+function isConstructedByPackage() {
+  const files = getCallSites(MAX_CONSTRUCTOR_FRAMES).map(({ scriptName }) => scriptName);
+  const end = files.findLastIndex((file) => OWN_FILE.test(file));
+  return end >= 0 && files.slice(0, end).every((file) => OWN_FILE.test(file) || PACKAGE_FILE.test(file));
+}
+
 /**
  * @param {unknown} OldAdapter the argument of `io.adapter()`
  * @param {object} namespace
+ * @returns {{ adapter: any, isOfPackage: boolean }} `isOfPackage` is false if the application's code took part
  */
 function createSubscriber(OldAdapter, namespace) {
+  let isOfPackage = false;
   const adapter = constructAdapter(OldAdapter, namespace, (created) => {
+    isOfPackage = isConstructedByPackage();
     guardClients(created);
     muteHeartbeatAdapter(created);
     routeRequests(created);
@@ -240,7 +254,7 @@ function createSubscriber(OldAdapter, namespace) {
     guardStreamsAdapters();
     streamReaders.add(adapter.uid);
   }
-  return adapter;
+  return { adapter, isOfPackage };
 }
 
 module.exports = { constructAdapter, createSubscriber, missesServerEvents, warnOfFailure };

@@ -26,7 +26,6 @@ const PATH = /^(\/(?!\.\.?(\/|$))([\w.~!$&'()*+,;=:@-]|%[\da-f]{2})*)+$/i;
 /** The options without a setting, each with its fix. */
 const IGNORED_OPTIONS = {
   httpRequestBodyTimeout: "The nodes have their own limits",
-  initialPacket: "Emit in the connection handler",
   maxBufferedChunks: "The nodes have their own limits",
   wsEngine: "Remove it",
 };

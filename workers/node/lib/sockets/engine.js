@@ -9,6 +9,7 @@ const { HeldFrames } = require("./held-frames");
 const { end, unfinishedDisconnect } = require("./life-cycle");
 const official = require("../official");
 const { RequestSocket } = require("../handshakes/request");
+const { setImmediate } = require("../timers");
 const { Transport } = require("./transport");
 const { printOnce, warnOfIgnored, warnOfSilentEvent, warnOnce } = require("../warnings");
 
@@ -23,6 +24,8 @@ const { printOnce, warnOfIgnored, warnOfSilentEvent, warnOnce } = require("../wa
  */
 
 const PacketType = { CONNECT: 0, DISCONNECT: 1, EVENT: 2, ACK: 3 };
+/** An event without an ack or attachments, in the default parser's encoding. */
+const ENCODED_EVENT = /^2(?:(?<nsp>\/[^,]*),)?(?<json>\[.*)$/s;
 
 const SECOND_REFUSAL =
   "The application has admitted a handshake in one worker, and has refused it in the worker that serves it, so that client connects again. " +
@@ -53,6 +56,19 @@ const identityParser = {
     }
   },
 };
+
+/**
+ * @param {unknown} data
+ * @returns {Packet | undefined} nothing unless `data` matches `ENCODED_EVENT` and has valid JSON
+ */
+function decodeEvent(data) {
+  const { nsp = "/", json = "" } = (typeof data === "string" && ENCODED_EVENT.exec(data)?.groups) || {};
+  try {
+    return { type: PacketType.EVENT, nsp, data: JSON.parse(json) };
+  } catch {
+    return undefined;
+  }
+}
 
 /** Replaces the WebSocket server of the official engine, which adds its headers at the event `headers`. */
 class UpgradeAcceptor extends EventEmitter {
@@ -332,18 +348,35 @@ class Connection extends EventEmitter {
   }
 
   /**
-   * Receives the only packet that Socket.IO writes without a socket: the refusal of an unknown namespace.
+   * The same as `send`, except for the only packet that Socket.IO writes without a socket: the refusal of an unknown namespace.
    * @param {Packet} packet
+   * @param {{ compress?: boolean }} [options]
+   * @param {unknown} [callback]
    */
-  write(packet) {
-    if (!packet?.nsp) return this.send();
+  write(packet, options, callback) {
+    if (!packet?.nsp) return this.send(packet, options, callback);
     for (const handle of this.handles)
       if (handle.namespace === packet.nsp && !handle.socket) handle.refuse(packet.data);
     return this;
   }
 
-  send() {
-    warnOfIgnored("socket.conn.send() or write()", "Use socket.emit()");
+  /**
+   * Sends an event that the application has encoded itself. The link cannot carry other data.
+   * @param {unknown} data
+   * @param {{ compress?: boolean }} [options]
+   * @param {unknown} [callback]
+   */
+  send(data, options, callback) {
+    if (this.readyState !== "open") return this;
+    const packet = decodeEvent(data);
+    const handle = this.handles.values().find(({ namespace, socket }) => socket && namespace === packet?.nsp);
+    if (!packet || !handle) {
+      warnOfIgnored("socket.conn.send() with other data than an event for a socket", "Use socket.emit()");
+      return this;
+    }
+    handle.write(packet, { compress: options?.compress });
+    const onSent = typeof options === "function" ? options : callback;
+    if (typeof onSent === "function") setImmediate(() => onSent(this.transport));
     return this;
   }
 

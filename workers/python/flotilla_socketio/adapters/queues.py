@@ -129,14 +129,6 @@ def attach(manager: Any, server: Any) -> None:
     elif isinstance(manager, tuple(MANAGERS.values())):
         vars(manager).update(_flotilla_server=server, rooms=server.manager.rooms)
         vars(manager)["server"] = vars(manager).get("server") or server
-        base = next(kind for kind in MANAGERS.values() if isinstance(manager, kind))
-        hooks = (*CALLS, "connect")
-        if names := [name for name in hooks if getattr(type(manager), name) is not getattr(base, name)]:
-            log.warning(
-                "the server does not call %s of %s, because the cluster replaces it. Move that code into your handlers",
-                ", ".join(names),
-                type(manager).__name__,
-            )
 
 
 def manager_for_reading(given: Any) -> Any:

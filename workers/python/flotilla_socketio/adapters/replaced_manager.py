@@ -11,10 +11,20 @@ from ..settings import has_push
 
 CALLS = ("emit", "enter_room", "leave_room", "close_room", "disconnect")
 # Not `_handle_emit`: applications override it to skip the messages for rooms without members in their process.
-CHOOSING_METHODS = ("emit", "enter_room", "basic_enter_room", "get_participants")
+CHOOSING_METHODS = (
+    *CALLS,
+    "basic_enter_room",
+    "basic_leave_room",
+    "basic_close_room",
+    "basic_disconnect",
+    "can_disconnect",
+    "connect",
+    "pre_connect",
+    "get_participants",
+)
 OWN_MANAGER = (
     "The manager %s has its own %s, which cannot run, because the nodes choose the recipients and never call it. "
-    "Remove the method, and move that code to your emits and joins"
+    "Remove the method, and move that code into your handlers"
 )
 
 
