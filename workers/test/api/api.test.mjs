@@ -171,6 +171,24 @@ test("odd rooms, odd data and oversized packets do not end the link", async (t) 
   await ask(socket, "echo");
 });
 
+test("a handler whose emit is too large sends no ack", async (t) => {
+  const io = await serve(t);
+  const [client, socket] = await pair(t, io, nodes[0].url);
+  const acks = [];
+  socket.on("export", async (sender, bytes, ack) => {
+    await new Promise((resolve) => setImmediate(resolve));
+    ({ io, socket })[sender].emit("file", Buffer.alloc(bytes));
+    ack();
+  });
+  for (const sender of ["socket", "io"]) {
+    const warned = nextWarning(t, /gateway\.max_message_bytes/);
+    client.emit("export", sender, 17_000_000, () => acks.push(sender));
+    await warned;
+    await ask(client, "export", sender, 1);
+  }
+  assert.deepEqual(acks, []);
+});
+
 test("a volatile packet is dropped only directly behind another packet", async (t) => {
   const io = await serve(t);
   const [client, socket] = await pair(t, io, nodes[0].url);

@@ -303,7 +303,7 @@ class SocketHandle {
     const fields = `${this.number},${json},${attachments.length}`;
     if (packet.type === PacketType.ACK) {
       this.#pendingAcks.delete(packet.id);
-      link.write(`["ack",${fields},${packet.id}]`, attachments);
+      if (link.failedStep !== link.step) link.write(`["ack",${fields},${packet.id}]`, attachments);
       link.noteProgress();
     } else {
       const timeout = flags.timeout === undefined ? 0 : wholeMilliseconds(flags.timeout);
