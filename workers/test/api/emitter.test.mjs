@@ -3,8 +3,10 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer, request } from "node:http";
+import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { Emitter } from "@flotilla/socket.io/emitter";
+import { build } from "esbuild";
 import { next } from "../lib/clients.mjs";
 import { Cluster, Process, path, until, within } from "../lib/cluster.mjs";
 import { connected, serve } from "../lib/servers.mjs";
@@ -235,34 +237,60 @@ test("members reads all pages", async (t) => {
   assert.deepEqual(await new Emitter({ url }).in("crew").members(), ["first", "second"]);
 });
 
-test("at process.exit(0), a request in flight and the calls behind it arrive once", async (t) => {
-  const [{ seen }] = await listeners(t, [{}]);
-  // The first request takes effect, but the job exits before it gets the answer.
-  let requests = 0;
-  const url = await listen(t, (incoming, response) => {
-    const { method, headers } = incoming;
-    const onAnswer = (answer) =>
-      requests++ === 0
-        ? (answer.resume(), job.child.kill("SIGUSR2"))
-        : answer.pipe(response.writeHead(answer.statusCode));
-    incoming.pipe(request(urls[0] + incoming.url, { method, headers, agent: false }, onAnswer));
-  });
-  const code = `const emitter = new (require("@flotilla/socket.io/emitter").Emitter)();
+/** Returns the arguments with which Node.js runs `code` from a minified bundle that contains the package. */
+async function bundled(code) {
+  const outfile = join(cluster.directory, "job.cjs");
+  const stdin = { contents: code, resolveDir: path("") };
+  await build({ stdin, bundle: true, minify: true, keepNames: true, platform: "node", outfile });
+  return [outfile];
+}
+
+for (const isBundled of [false, true])
+  test(`at process.exit(0), a request in flight and the calls behind it arrive once${isBundled ? " from a bundle" : ""}`, async (t) => {
+    const [{ seen }] = await listeners(t, [{}]);
+    // The first request takes effect, but the job exits before it gets the answer.
+    let requests = 0;
+    const url = await listen(t, (incoming, response) => {
+      const { method, headers } = incoming;
+      const onAnswer = (answer) =>
+        requests++ === 0
+          ? (answer.resume(), job.child.kill("SIGUSR2"))
+          : answer.pipe(response.writeHead(answer.statusCode));
+      incoming.pipe(request(urls[0] + incoming.url, { method, headers, agent: false }, onAnswer));
+    });
+    const code = `const emitter = new (require("@flotilla/socket.io/emitter").Emitter)();
     emitter.emit("news", 1);
     emitter.emit("news", 2);
     process.on("SIGUSR2", () => {
       emitter.emit("news", 3);
       process.exit(0);
     });`;
-  const job = new Process(
-    process.execPath,
-    ["-e", code],
-    { FLOTILLA_PUSH_URL: url, FLOTILLA_PUSH_KEY: key },
-    { cwd: path("") },
+    const job = new Process(
+      process.execPath,
+      isBundled ? await bundled(code) : ["-e", code],
+      { FLOTILLA_PUSH_URL: url, FLOTILLA_PUSH_KEY: key },
+      { cwd: path("") },
+    );
+    assert.deepEqual([await within("the end of the job", job.ended), job.output], [0, ""]);
+    await until("the last emit", () => seen.includes(3));
+    assert.deepEqual(seen, [1, 2, 3]);
+  });
+
+test("at process.exit(0), a bundled job skips a node that is down, and fails if its call is refused", async (t) => {
+  const [{ seen }] = await listeners(t, [{}]);
+  const args = await bundled(
+    'new (require("@flotilla/socket.io/emitter").Emitter)().emit("news", 1); process.exit(0);',
   );
+  const closed = createServer().listen(0, "127.0.0.1");
+  await once(closed, "listening");
+  const FLOTILLA_PUSH_URL = `http://127.0.0.1:${closed.address().port}, ${urls[0]}/v1/`;
+  closed.close();
+  const refused = new Process(process.execPath, args, { FLOTILLA_PUSH_URL, FLOTILLA_PUSH_KEY: "wrong" });
+  assert.equal(await within("the end of the job", refused.ended), 1);
+  assert.match(refused.output, /exits before 1 calls .* HTTP 401/);
+  const job = new Process(process.execPath, args, { FLOTILLA_PUSH_URL, FLOTILLA_PUSH_KEY: key });
   assert.deepEqual([await within("the end of the job", job.ended), job.output], [0, ""]);
-  await until("the last emit", () => seen.includes(3));
-  assert.deepEqual(seen, [1, 2, 3]);
+  await until("the emit", () => seen.includes(1));
 });
 
 test("process.exit(0) becomes 1 if no node confirms the last emit", async (t) => {

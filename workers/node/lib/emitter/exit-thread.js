@@ -34,6 +34,63 @@ async function sendBacklogs({ backlogs, port, done }) {
 }
 
 /**
+ * Replaces `sendBacklogs` in a bundle, where loading this file would run the whole application again. It is text, so
+ * that no bundler rewrites it. It tries each node once, and sends only those calls as a batch that already left as one.
+ */
+const BUNDLED_SENDER = String.raw`
+const { backlogs, port, done } = require("node:worker_threads").workerData;
+
+function post(url, { key, tls }, idempotencyKey, body) {
+  const headers = { "content-type": "application/json" };
+  if (key) headers.authorization = "Bearer " + key;
+  if (idempotencyKey) headers["idempotency-key"] = idempotencyKey;
+  let wasConnected = false;
+  return new Promise((resolve) =>
+    require("node:" + url.protocol.slice(0, -1))
+      .request(url, { ...tls, method: "POST", headers, agent: false })
+      .on("socket", (socket) => socket.once("connect", () => (wasConnected = true)))
+      .on("response", (response) => {
+        const status = response.resume().statusCode;
+        resolve({ wasConnected, error: status >= 300 && "HTTP " + status });
+      })
+      .on("error", ({ message, code }) => resolve({ wasConnected, error: message || code || "no response" }))
+      .end(body),
+  );
+}
+
+async function send(nodes, options, calls) {
+  const key = calls[0].inFlight?.key ?? calls[0].key;
+  const isBatch = calls.length > 1;
+  const body = isBatch ? '{"calls":[' + calls.map((it) => '{"' + it.name + '":' + it.body + "}") + "]}" : calls[0].body;
+  let failure;
+  for (let left = nodes.length; left > 0; left--) {
+    const url = new URL(nodes[0].trim());
+    url.pathname = url.pathname.replace(/(\/v1)?\/*$/, "/v1/" + (isBatch ? "batch" : calls[0].name));
+    const { wasConnected, error } = await post(url, options, key, body);
+    if (!error) return undefined;
+    failure = "The request to the node at " + url.host + " failed: " + error;
+    // Without a key, a call that may have arrived must not be repeated.
+    if (!key && wasConnected) break;
+    nodes.push(nodes.shift());
+  }
+  return failure;
+}
+
+async function sendBacklog({ options, calls }, index) {
+  const nodes = String(options.url).split(",");
+  for (const request of Map.groupBy(calls, (call) => call.inFlight?.key ?? call).values()) {
+    const failure = await send(nodes, options, request);
+    request.forEach(() => port.postMessage([index, failure]));
+  }
+}
+
+Promise.allSettled(backlogs.map(sendBacklog)).then(() => {
+  Atomics.store(done, 0, 1);
+  Atomics.notify(done, 0);
+});
+`;
+
+/**
  * Blocks until all calls have an outcome, but for at most `EXIT_WAIT_MS`.
  * @param {Backlog[]} backlogs
  * @returns {Result[]} one per backlog
@@ -42,12 +99,13 @@ function sendAtExit(backlogs) {
   /** @type {Result[]} */
   const results = backlogs.map(() => ({ confirmed: 0 }));
   if (backlogs.every(({ calls }) => calls.length === 0)) return results;
-  // In a bundle, the thread would load the whole application again.
-  if (!(module instanceof Module) || !__filename.endsWith("exit-thread.js")) return results;
+  const isBundled = !(module instanceof Module) || !__filename.endsWith("exit-thread.js");
   const { port1, port2 } = new MessageChannel();
   const done = new Int32Array(new SharedArrayBuffer(4));
   try {
-    const code = `require(${JSON.stringify(__filename)}).sendBacklogs(require("node:worker_threads").workerData)`;
+    const code = isBundled
+      ? BUNDLED_SENDER
+      : `require(${JSON.stringify(__filename)}).sendBacklogs(require("node:worker_threads").workerData)`;
     const workerData = { backlogs, port: port2, done };
     // The application's preloads must not run again. Yarn's Plug'n'Play needs its own to read this file.
     const options = process.versions.pnp
