@@ -8,6 +8,7 @@ pub(crate) mod keys;
 pub mod limits;
 pub(crate) mod lock;
 pub(crate) mod random;
+pub(crate) mod room_list;
 pub mod scheduling;
 pub(crate) mod system;
 pub(crate) mod ticks;

@@ -86,11 +86,11 @@ impl EndedSockets {
         }))
     }
 
-    pub(super) fn note_rooms(
+    pub(super) fn note_rooms<'a>(
         &self,
         namespace: &str,
         socket: &Recipient,
-        rooms: &[ByteString],
+        rooms: impl ExactSizeIterator<Item = &'a ByteString>,
         session: Option<&SessionValue>,
     ) {
         let is_user = |it: &&Value| {
@@ -98,15 +98,16 @@ impl EndedSockets {
         };
         let user = session.and_then(|it| it.get(USER_KEY)).filter(is_user);
         let mut bytes = 0;
-        let fitting = rooms.iter().take_while(|room| {
+        let total = rooms.len();
+        let fitting = rooms.take_while(|room| {
             bytes += room_bytes(room);
             bytes <= MAX_ROOM_BYTES
         });
-        let kept = &rooms[..fitting.count()];
+        let kept: Box<[ByteString]> = fitting.cloned().collect();
         self.0.locked().update(namespace, socket, |record| {
             record.user = user.cloned().map(Box::new);
-            record.rooms = kept.into();
-            record.has_more_rooms = kept.len() < rooms.len();
+            record.has_more_rooms = kept.len() < total;
+            record.rooms = kept;
         });
     }
 
@@ -168,7 +169,7 @@ mod tests {
         let id = SocketId::random();
         for claim in 0..1000 {
             let socket = Recipient::claiming(id, outbox.clone(), claim);
-            history.note_rooms("/", &socket, &rooms, session.as_ref());
+            history.note_rooms("/", &socket, rooms.iter(), session.as_ref());
             let ending = Ending { connected_ms: claim, reason: "ping timeout", cause: None };
             history.note_ending("/", &socket, ending);
         }

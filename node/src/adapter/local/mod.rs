@@ -146,7 +146,7 @@ impl Local {
     pub(super) fn rooms_of(&self, id: &SocketId) -> Vec<ByteString> {
         let shard = self.shard(id);
         let socket = shard.slots.get(id).and_then(|slot| shard.sockets[*slot as usize].as_ref());
-        socket.map_or_else(Vec::new, |socket| socket.rooms.to_vec())
+        socket.map_or_else(Vec::new, |socket| socket.rooms.iter().cloned().collect())
     }
 
     /// Returns the rooms that `read` gives for a socket, with its pending joins and leaves applied.
@@ -245,7 +245,7 @@ impl Local {
         if let Some((namespace, history)) = &self.history
             && let Some(it) = &shard.sockets[slot as usize]
         {
-            history.note_rooms(namespace, &it.recipient, &it.rooms, it.session.as_deref());
+            history.note_rooms(namespace, &it.recipient, it.rooms.iter(), it.session.as_deref());
         }
         shard.vacate(slot, id)
     }

@@ -8,7 +8,6 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::EntryRef as RoomEntry;
 use indexmap::IndexMap;
 use indexmap::map::Entry as MemberEntry;
-use smallvec::SmallVec;
 
 use super::early_changes::{EarlyChanges, PacketOrigin};
 use super::hashes::LocalHashes;
@@ -20,6 +19,7 @@ use super::value_index::{ValueIndex, WantedValues};
 use crate::state::{
     Exclusions, LogPosition, SessionKeys, SessionValue, SocketId, Target, room_hash,
 };
+use crate::util::room_list::RoomList;
 
 #[derive(Debug, Default)]
 pub(super) struct Shard {
@@ -55,7 +55,7 @@ impl Shard {
     /// The rooms with a pending call for a socket, each with whether the last call is a join.
     pub(super) fn pending_calls(&self, id: &SocketId) -> Vec<(ByteString, bool)> {
         let Some(slot) = self.slots.get(id) else { return Vec::new() };
-        let rooms = self.sockets[*slot as usize].iter().flat_map(|socket| &socket.rooms);
+        let rooms = self.sockets[*slot as usize].iter().flat_map(|socket| socket.rooms.iter());
         let call = |room: &ByteString| {
             let joins = self.rooms.get(room)?.get(slot)?.pending_join()?;
             Some((room.clone(), joins))
@@ -77,7 +77,7 @@ impl Shard {
         let id = recipient.id;
         let slot = self.free.pop().unwrap_or(self.sockets.len() as u32);
         self.reindex(slot, None, session.as_deref());
-        let (joined, sent) = (SmallVec::new(), SentPackets::default());
+        let (joined, sent) = (RoomList::default(), SentPackets::default());
         let socket = LocalSocket { recipient, session, rooms: joined, sent, visited: 0, parts: 0 };
         match self.sockets.get_mut(slot as usize) {
             Some(entry) => *entry = Some(socket),
@@ -100,7 +100,7 @@ impl Shard {
         self.hashes.remove(room_hash(id.as_str()));
         self.reindex(slot, socket.session.as_deref(), None);
         self.notify_own_room(*id, |watcher, room, id| watcher.left(room, id));
-        for room in &socket.rooms {
+        for room in socket.rooms.iter() {
             self.notify_left(slot, room, *id);
             self.forget_member(slot, room);
         }
@@ -187,8 +187,7 @@ impl Shard {
         }
         match (before.is_some(), !is_unused) {
             (false, true) => socket.rooms.push(name.clone()),
-            // The socket shares the row's name. Long names that begin alike are slow to compare.
-            (true, false) => socket.rooms.retain(|joined| !std::ptr::eq::<str>(&**joined, &**name)),
+            (true, false) => drop(socket.rooms.remove(name)),
             (false, false) | (true, true) => {}
         }
         if is_empty {
@@ -326,7 +325,7 @@ impl Shard {
 pub(super) struct LocalSocket {
     pub(super) recipient: Arc<Recipient>,
     pub(super) session: Option<Arc<SessionValue>>,
-    pub(super) rooms: SmallVec<ByteString, 1>,
+    pub(super) rooms: RoomList<ByteString, 1>,
     /// Stays empty in a namespace without recovery.
     pub(super) sent: SentPackets,
     visited: u64,
@@ -386,7 +385,7 @@ impl<'a> Checks<'a> {
                     .is_some_and(|membership| self.is_member(*membership, slot, room, early))
         };
         socket.recipient.is_served_by(self.worker)
-            && !self.except.exclude(|| socket.recipient.id, &socket.rooms, is_in)
+            && !self.except.exclude(|| socket.recipient.id, || socket.rooms.iter(), is_in)
             && self.target.filter.as_ref().is_none_or(|filter| match &socket.session {
                 Some(session) => filter.matches_by(|key| session.get(key)),
                 // A session that was never written is an empty object.

@@ -172,9 +172,10 @@ impl HistorySearch {
                     .iter()
                     .any(|&(node, ms)| node == end.owner().node && ms <= end.stamp_ms);
             if !is_in_own_history {
+                let rooms: Vec<_> = end.rooms().collect();
                 ends.add(
                     end,
-                    query.relation(end.id(), end.namespace(), end.user.as_deref(), end.rooms()),
+                    query.relation(end.id(), end.namespace(), end.user.as_deref(), &rooms),
                 );
             }
         });
@@ -211,7 +212,7 @@ impl HistorySearch {
                 (NODE_LOST, "its node crashed, or was cut off")
             }
         };
-        let rooms = end.rooms().iter().map(|room| &**room);
+        let rooms = end.rooms();
         PastSocket {
             node: node.unwrap_or_default(),
             ended_at: timestamp_of_ms(end.stamp_ms),

@@ -59,7 +59,7 @@ impl Record for EndRecord {
         let user =
             end.user.as_deref().map(|it| size_of::<Value>() + it.as_str().map_or(0, str::len));
         // A room's name also has its reference counts on the heap.
-        let rooms = end.rooms().iter().map(|room| 2 * size_of::<Arc<str>>() + room.len());
+        let rooms = end.rooms().map(|room| 2 * size_of::<Arc<str>>() + room.len());
         size_of::<Self>() + user.unwrap_or(0) + rooms.sum::<usize>()
     }
 

@@ -60,8 +60,8 @@ impl LoggedEnd {
         self.row.scope.owner
     }
 
-    pub(crate) fn rooms(&self) -> &[Arc<str>] {
-        &self.row.rooms
+    pub(crate) fn rooms(&self) -> impl Iterator<Item = &str> {
+        self.row.rooms.iter().map(|room| &**room)
     }
 }
 

@@ -302,7 +302,7 @@ impl State {
             let is_in =
                 |room: &str| is_own_room(id, room) || self.sockets.joined_name(id, room).is_some();
             self.owner_of(id, row).is_some()
-                && !except.exclude(|| SocketId::from_bits(*id), &row.rooms, is_in)
+                && !except.exclude(|| SocketId::from_bits(*id), || row.rooms.iter(), is_in)
                 && target.filter.as_ref().is_none_or(|filter| {
                     match self.sessions.get(&row.session) {
                         Some(session) => session.matches(filter),

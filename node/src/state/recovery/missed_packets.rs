@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use super::channel::PacketChannel;
 use super::packets::RecoveryWindow;
-use super::socket_history::{RoomInterval, SocketHistory};
+use super::room_intervals::RoomInterval;
+use super::socket_history::SocketHistory;
 use super::value_rooms::ValueRoom;
 use super::window_packet::{SharedPacket, WindowPacket};
 use crate::state::change::id::{SocketBits, SocketId};
@@ -56,8 +57,8 @@ impl RecoveryWindow {
     ) -> Option<ClaimRefusal> {
         let is_missed = |channel: &PacketChannel| channel.evicted.missed_by(socket) > from;
         let own = self.channel(SocketId::from_bits(*socket).as_str());
-        let mut rooms = intervals_after(&history.intervals, from);
-        let mut values = intervals_after(&history.value_intervals, from);
+        let mut rooms = intervals_after(history.intervals.iter(), from);
+        let mut values = intervals_after(history.value_intervals.iter(), from);
         if is_missed(&self.all)
             || own.is_some_and(is_missed)
             || rooms.any(|stay| has_gap_in(self.channel(&stay.room), stay, socket, from))
@@ -81,9 +82,9 @@ impl RecoveryWindow {
         session: Option<&Arc<SessionValue>>,
     ) -> Vec<SharedPacket> {
         let own = SocketId::from_bits(*socket);
-        let rooms = intervals_after(&history.intervals, from);
+        let rooms = intervals_after(history.intervals.iter(), from);
         let rooms = rooms.map(|interval| self.channel(&interval.room));
-        let values = intervals_after(&history.value_intervals, from);
+        let values = intervals_after(history.value_intervals.iter(), from);
         let values = values.map(|interval| self.values.channel(interval.room));
         let channels = [Some(&self.all), Some(&self.filtered), self.channel(own.as_str())];
         let mut packets = Vec::new();
@@ -98,11 +99,11 @@ impl RecoveryWindow {
 }
 
 /// The intervals that end after `from`.
-fn intervals_after<Room>(
-    intervals: &[RoomInterval<Room>],
+fn intervals_after<'a, Room: 'a>(
+    intervals: impl Iterator<Item = &'a RoomInterval<Room>>,
     from: LogPosition,
-) -> impl Iterator<Item = &RoomInterval<Room>> {
-    intervals.iter().filter(move |interval| interval.left > from)
+) -> impl Iterator<Item = &'a RoomInterval<Room>> {
+    intervals.filter(move |interval| interval.left > from)
 }
 
 /// `channel` is the one that the interval's room has now.

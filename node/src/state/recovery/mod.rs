@@ -25,6 +25,7 @@ pub(super) mod exclusions;
 pub(super) mod missed_packets;
 pub(super) mod packets;
 mod room_index;
+pub(super) mod room_intervals;
 pub(super) mod shared_windows;
 pub(super) mod socket_history;
 pub(super) mod socket_rights;
@@ -53,6 +54,7 @@ use super::sessions::row::SessionRow;
 use super::sockets::SocketRow;
 use disconnects::KeptDisconnect;
 use packets::RecoveryWindow;
+use room_intervals::RoomInterval;
 use socket_history::SocketHistory;
 use socket_rights::RightsEvent;
 use value_rooms::ValueRoom;
@@ -369,10 +371,10 @@ impl State {
             let after = self.sockets.joined_name(id, room);
             match (before, after) {
                 (None, Some(room)) if is_first(room) => history.join(room.clone(), position),
-                (Some(room), None) => history.leave(room, position, last),
+                (Some(room), None) => history.intervals.close(room, position, last),
                 (None, _) | (Some(_), Some(_)) => {}
             }
-            // This visits all rooms of the socket, and only a leave gives it more to forget.
+            // Only a leave gives the socket more to forget.
             if nth == 0 || (before.is_some() && after.is_none()) {
                 window.forget_left_rooms(id, self.feature_level);
             }
@@ -544,9 +546,14 @@ impl RecoveryWindow {
         let mut history =
             SocketHistory { data: None, copy: None, ..SocketHistory::clone(self.history(socket)?) };
         history.join(SocketId::from_bits(*socket).as_str().into(), history.start);
-        for open in history.intervals.iter_mut().filter(|interval| interval.is_open()) {
-            (open.left, open.last) = (position, self.last_packet_in(&open.room, socket));
-        }
+        let close = |mut interval: RoomInterval| {
+            if interval.is_open() {
+                interval.left = position;
+                interval.last = self.last_packet_in(&interval.room, socket);
+            }
+            interval
+        };
+        history.intervals = history.intervals.iter().cloned().map(close).collect();
         for open in history.value_intervals.iter_mut().filter(|interval| interval.is_open()) {
             (open.left, open.last) = (position, self.last_packet_for(open.room, socket));
         }

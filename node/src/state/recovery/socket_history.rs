@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::data_copy::DataCopy;
 use super::exclusions::ExclusionIndex;
+use super::room_intervals::{RoomInterval, RoomIntervals};
 use super::socket_rights::SocketRights;
 use super::value_rooms::ValueRoom;
 use crate::state::change::ClaimKey;
@@ -34,36 +35,13 @@ pub(in crate::state) struct SocketHistory {
     /// The socket cannot be recovered from an earlier position, because the record of older rooms
     /// or session values is gone.
     pub(in crate::state) incomplete_until: LogPosition,
-    pub(in crate::state) intervals: Vec<RoomInterval>,
+    pub(in crate::state) intervals: RoomIntervals,
     /// The same for the rooms of its session's values.
     pub(in crate::state) value_intervals: Vec<RoomInterval<ValueRoom>>,
     /// What the last node that lost the socket's connection knew.
     pub(in crate::state) empty_spans: Box<[EmptySpan]>,
     /// The session's earlier values, each with the position at which the next value replaced it.
     pub(in crate::state) versions: Vec<(LogPosition, Option<Arc<SessionValue>>)>,
-}
-
-/// The time that a socket spent in one room, as log positions.
-#[derive(Clone, Debug, PartialEq)]
-pub(in crate::state) struct RoomInterval<Room = Arc<str>> {
-    pub(in crate::state) room: Room,
-    pub(in crate::state) joined: LogPosition,
-    /// [`LogPosition::END`] while the socket is in the room.
-    pub(in crate::state) left: LogPosition,
-    /// The room's last packet before the socket left, as `RecoveryWindow::last_packet_in` finds
-    /// it: packets that exclude the socket do not count. The default position if there was none,
-    /// or while the socket is in the room.
-    pub(in crate::state) last: LogPosition,
-}
-
-impl<Room> RoomInterval<Room> {
-    pub(super) fn open(room: Room, joined: LogPosition) -> Self {
-        Self { room, joined, left: LogPosition::END, last: LogPosition::default() }
-    }
-
-    pub(in crate::state) fn is_open(&self) -> bool {
-        self.left == LogPosition::END
-    }
 }
 
 /// The maximum number of past intervals, and of earlier session values, for one socket. The socket
@@ -131,28 +109,6 @@ impl SocketHistory {
         self.intervals.push(RoomInterval::open(room, position));
     }
 
-    /// Records that the socket left a room. Does nothing if it is not there. `last` becomes
-    /// [`RoomInterval::last`].
-    ///
-    /// The names are the shared ones of the rooms' rows, so their addresses are compared. Long names
-    /// that begin alike are slow to compare.
-    pub(in crate::state) fn leave(
-        &mut self,
-        room: &Arc<str>,
-        position: LogPosition,
-        last: LogPosition,
-    ) {
-        let find = |is_same: fn(&Arc<str>, &Arc<str>) -> bool| {
-            self.intervals.iter().position(|open| open.is_open() && is_same(&open.room, room))
-        };
-        // An interval from a snapshot has a name of its own.
-        if let Some(at) = find(Arc::ptr_eq).or_else(|| find(Arc::eq)) {
-            let interval = &mut self.intervals[at];
-            interval.left = position;
-            interval.last = last;
-        }
-    }
-
     /// Records that the session changed at `position`. `before` is its previous value.
     pub(in crate::state) fn change_session(
         &mut self,
@@ -176,12 +132,14 @@ impl SocketHistory {
     /// Drops the intervals of rooms that the socket has left, so that no recovery replays their
     /// packets. Moves `incomplete_until` to the last packet that has excluded the socket by them.
     pub(super) fn forget_rooms(&mut self, rooms: &Rooms, exclusions: &ExclusionIndex) {
-        let is_named =
-            |interval: &mut RoomInterval| rooms.iter().any(|room| **room == *interval.room);
-        for interval in self.intervals.extract_if(.., is_named) {
-            let excluding = exclusions.last_in(&interval.room, interval.joined..interval.left);
-            self.incomplete_until = self.incomplete_until.max(excluding.unwrap_or_default());
-        }
+        self.intervals.retain_past(|interval| {
+            let is_named = rooms.iter().any(|room| **room == *interval.room);
+            if is_named {
+                let excluding = exclusions.last_in(&interval.room, interval.joined..interval.left);
+                self.incomplete_until = self.incomplete_until.max(excluding.unwrap_or_default());
+            }
+            !is_named
+        });
     }
 
     /// Drops intervals that ended before the oldest kept packet, and those beyond [`MAX_PAST`].
@@ -191,38 +149,38 @@ impl SocketHistory {
         let last_excluding = |interval: &RoomInterval| {
             exclusions?.last_in(&interval.room, interval.joined..interval.left)
         };
-        let needed = drop_past(&mut self.intervals, oldest, last_excluding);
-        self.incomplete_until = self.incomplete_until.max(needed);
+        let past = self.intervals.past_count();
+        let keeps = keeps_past(past, oldest, &mut self.incomplete_until, last_excluding);
+        self.intervals.retain_past(keeps);
     }
 
     /// The same for value rooms, which no packet excludes.
     pub(super) fn forget_past_values(&mut self, oldest: LogPosition) {
-        let needed = drop_past(&mut self.value_intervals, oldest, |_interval| None);
-        self.incomplete_until = self.incomplete_until.max(needed);
+        let past = self.value_intervals.iter().filter(|interval| !interval.is_open()).count();
+        let mut keeps = keeps_past(past, oldest, &mut self.incomplete_until, |_interval| None);
+        self.value_intervals.retain(|interval| interval.is_open() || keeps(interval));
     }
 }
 
-/// Returns the position of the last packet that needs one of the dropped intervals.
-fn drop_past<Room>(
-    intervals: &mut Vec<RoomInterval<Room>>,
+/// Returns a filter for the `past` intervals of a socket, in the order of their joins. The filter
+/// moves `incomplete_until` to the last packet that needs a dropped interval.
+fn keeps_past<Room>(
+    past: usize,
     oldest: LogPosition,
+    incomplete_until: &mut LogPosition,
     last_excluding: impl Fn(&RoomInterval<Room>) -> Option<LogPosition>,
-) -> LogPosition {
-    let past = intervals.iter().filter(|interval| !interval.is_open()).count();
+) -> impl FnMut(&RoomInterval<Room>) -> bool {
     let mut excess = past.saturating_sub(MAX_PAST);
-    let mut needed = LogPosition::default();
-    intervals.retain(|interval| {
-        if interval.is_open() || (interval.left > oldest && excess == 0) {
+    move |interval| {
+        if interval.left > oldest && excess == 0 {
             return true;
         }
-        if interval.last > interval.joined {
-            needed = needed.max(interval.last);
-        }
-        needed = needed.max(last_excluding(interval).unwrap_or_default());
+        let last = Some(interval.last).filter(|last| *last > interval.joined);
+        let needed = last.max(last_excluding(interval)).unwrap_or_default();
+        *incomplete_until = needed.max(*incomplete_until);
         excess = excess.saturating_sub(1);
         false
-    });
-    needed
+    }
 }
 
 #[cfg(test)]

@@ -20,7 +20,8 @@ use crate::state::recovery::channel::{Evicted, PacketChannel};
 use crate::state::recovery::data_copy::DataCopy;
 use crate::state::recovery::disconnects::KeptDisconnect;
 use crate::state::recovery::packets::RecoveryWindow;
-use crate::state::recovery::socket_history::{RoomInterval, SocketHistory};
+use crate::state::recovery::room_intervals::RoomInterval;
+use crate::state::recovery::socket_history::SocketHistory;
 use crate::state::recovery::socket_rights::SocketRights;
 use crate::state::recovery::value_rooms::{ValueRoom, WindowKeys};
 

@@ -1,61 +1,76 @@
 //! The names of the rooms that one socket has joined.
 
-use std::ops::Deref;
 use std::sync::Arc;
 
-use thin_vec::{ThinVec, thin_vec};
+use crate::util::room_list::{RoomIter, RoomList};
 
-/// A list that takes 16 bytes in a row, and allocates only for two names or more. A `SmallVec`
-/// takes 24 bytes. The nodes of the tree of rows would then need a larger size class of jemalloc.
+/// A list that takes 16 bytes in a row, and allocates only for two names or more. With 24 bytes,
+/// the nodes of the tree of rows would need a larger size class of jemalloc.
 #[derive(Clone, Debug)]
 pub(in crate::state) enum JoinedRooms {
     One(Arc<str>),
-    Any(ThinVec<Arc<str>>),
+    /// `None` without rooms.
+    Other(Option<Box<RoomList<Arc<str>, 3>>>),
 }
 
 impl JoinedRooms {
     pub(super) fn push(&mut self, name: Arc<str>) {
         match self {
-            Self::One(first) => *self = Self::Any(thin_vec![first.clone(), name]),
-            Self::Any(names) if names.is_empty() => *self = Self::One(name),
-            Self::Any(names) => names.push(name),
+            Self::Other(None) => *self = Self::One(name),
+            Self::Other(Some(names)) => names.push(name),
+            Self::One(first) => {
+                let mut names = Box::new(RoomList::default());
+                names.push(first.clone());
+                names.push(name);
+                *self = Self::Other(Some(names));
+            }
         }
     }
 
-    /// `name` must be the shared one of the room's row. Returns whether it was in the list.
-    pub(super) fn remove(&mut self, name: &Arc<str>) -> bool {
-        let Some(at) = self.iter().position(|joined| Arc::ptr_eq(joined, name)) else {
-            return false;
-        };
+    /// Returns whether the name was in the list.
+    pub(super) fn remove(&mut self, name: &str) -> bool {
         match self {
-            Self::One(_) => *self = Self::default(),
-            Self::Any(names) if names.len() == 2 => *self = Self::One(names.remove(1 - at)),
-            Self::Any(names) => drop(names.remove(at)),
+            Self::One(only) if **only == *name => {
+                *self = Self::default();
+                true
+            }
+            Self::One(_) | Self::Other(None) => false,
+            Self::Other(Some(names)) => {
+                let is_removed = names.remove(name).is_some();
+                if names.len() == 1 {
+                    let only = names.iter().next().cloned();
+                    *self = only.map_or_default(Self::One);
+                }
+                is_removed
+            }
         }
-        true
+    }
+
+    pub(in crate::state) fn len(&self) -> usize {
+        match self {
+            Self::One(_) => 1,
+            Self::Other(names) => names.as_ref().map_or(0, |names| names.len()),
+        }
+    }
+
+    pub(in crate::state) fn iter(&self) -> RoomIter<'_, Arc<str>> {
+        match self {
+            Self::One(name) => RoomIter::Short(std::slice::from_ref(name).iter()),
+            Self::Other(None) => RoomIter::Short([].iter()),
+            Self::Other(Some(names)) => names.iter(),
+        }
     }
 }
 
 impl Default for JoinedRooms {
     fn default() -> Self {
-        Self::Any(ThinVec::new())
-    }
-}
-
-impl Deref for JoinedRooms {
-    type Target = [Arc<str>];
-
-    fn deref(&self) -> &[Arc<str>] {
-        match self {
-            Self::One(name) => std::slice::from_ref(name),
-            Self::Any(names) => names,
-        }
+        Self::Other(None)
     }
 }
 
 impl PartialEq for JoinedRooms {
     fn eq(&self, other: &Self) -> bool {
-        **self == **other
+        self.iter().eq(other.iter())
     }
 }
 
@@ -82,7 +97,7 @@ mod tests {
                     rooms.push(name.clone());
                     model.push(name);
                 }
-                prop_assert_eq!(&*rooms, &model[..]);
+                prop_assert!(rooms.iter().eq(&model) && rooms.len() == model.len());
             }
         }
     }

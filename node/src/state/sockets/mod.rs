@@ -238,8 +238,7 @@ impl SocketTable {
         let row = owned(&mut self.rows, id, owner)?;
         let namespace = namespace_mut(&mut self.namespaces, &row.scope);
         for name in rooms {
-            if let Some(shared) = row.joined_name(id, name, namespace).cloned() {
-                row.rooms.remove(&shared);
+            if row.rooms.remove(name) {
                 namespace.rooms.leave(name, id, row.scope.owner);
             }
         }

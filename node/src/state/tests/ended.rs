@@ -103,7 +103,7 @@ fn each_lost_connection_is_described_once_with_its_cause() {
     let take_ends = |log: &mut Log| {
         let describe = |record: EndRecord| {
             let EndRecord::Ended(end) = record else { panic!("no socket was reclaimed") };
-            assert!(end.rooms().iter().map(|room| &**room).eq(["a"]));
+            assert!(end.rooms().eq(["a"]));
             (end.id(), end.user.and_then(|user| user.as_u64()), end.cause, end.stamp_ms)
         };
         Vec::from_iter(log.state.take_socket_ends().map(describe))

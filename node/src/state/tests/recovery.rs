@@ -453,7 +453,7 @@ fn record_of_left_rooms_is_bounded_and_older_positions_are_lost() {
         log.propose(1, leave(1, &[&room]));
     }
     let history = log.state.windows["/"].history(&socket(1).to_bits()).unwrap();
-    assert!(history.intervals.len() < 100);
+    assert!(history.intervals.iter().count() < 100);
     let mut other = Log { index: log.index, state: log.state.clone() };
     assert_eq!(missed(&log.propose(2, claim(1, left[180], 7))).unwrap(), left[181..]);
     let refused = other.propose(2, claim(1, left[10], 7));

@@ -38,6 +38,16 @@ pub(crate) struct DataWithRooms {
     changed_rooms: BTreeSet<SocketNumber>,
     /// Counts the calls of [`finish_entry`](Self::finish_entry).
     entry: u64,
+    /// The data in the rest of a message that needs several entries. A message is searched only
+    /// once, because it can need an entry for each of its frames.
+    upcoming: Option<FastMap<SocketNumber, UpcomingData>>,
+}
+
+#[derive(Default)]
+struct UpcomingData {
+    /// How many `data` frames of the socket are not carried out yet.
+    frames: usize,
+    last_text: Option<ByteString>,
 }
 
 impl DataWithRooms {
@@ -53,43 +63,48 @@ impl DataWithRooms {
                 let receipt = link.cluster.raft().proposals().persist(change, link.as_call(0));
                 link.pending.push_action(receipt.into(), PendingStep::Action, None);
             }
-            _ => self.note_frame(link, frame),
+            Some(WorkerCommand::Socket(number, SocketAction::Rooms { .. })) => {
+                self.changed_rooms.extend(copied_socket(link, *number).map(|_| *number));
+            }
+            _ => {
+                let Some((number, text)) = data_of(frame) else { return };
+                if let Some(upcoming) = self.upcoming.as_mut().and_then(|it| it.get_mut(&number)) {
+                    upcoming.frames = upcoming.frames.saturating_sub(1);
+                }
+                self.note_data(link, number, text);
+            }
         }
     }
 
-    fn note_frame(&mut self, link: &Link, frame: &WorkerFrame) {
-        if let Some(WorkerCommand::Socket(number, SocketAction::Rooms { .. })) = frame.command {
-            self.changed_rooms.extend(copied_socket(link, number).map(|_| number));
-        } else if let Some((number, text)) = data_of(frame)
-            && let Some((socket, claim)) = copied_socket(link, number)
-        {
-            let text = text.filter(|text| text.len() <= link.gateway.config.max_data_bytes);
-            // Copied, because a slice would keep the worker's whole message in memory.
-            let text = text.map(ByteString::from);
-            let data =
-                RecentData { socket, claim, text, reported_at: Instant::now(), entry: self.entry };
-            self.recent.insert(number, data);
-        }
+    fn note_data(&mut self, link: &Link, number: SocketNumber, text: Option<&ByteString>) {
+        let Some((socket, claim)) = copied_socket(link, number) else { return };
+        let text = text.filter(|text| text.len() <= link.gateway.config.max_data_bytes);
+        // Copied, because a slice would keep the worker's whole message in memory.
+        let text = text.map(|text| ByteString::from(&**text));
+        let data =
+            RecentData { socket, claim, text, reported_at: Instant::now(), entry: self.entry };
+        self.recent.insert(number, data);
     }
 
     /// Proposes the data. `waiting` is the rest of a message that waits for this entry. No reply
     /// waits for these writes, and the client's node repairs one that fails.
     pub(crate) fn finish_entry(&mut self, link: &Link, waiting: &VecDeque<WorkerFrame>) {
         let sockets = take(&mut self.changed_rooms);
-        if !sockets.is_empty() {
-            for frame in waiting {
-                if data_of(frame).is_some_and(|(number, _)| sockets.contains(&number)) {
-                    self.note_frame(link, frame);
+        if waiting.is_empty() {
+            self.upcoming = None;
+        } else if !sockets.is_empty() {
+            let upcoming = self.upcoming.take().unwrap_or_else(|| upcoming_data(waiting));
+            for number in &sockets {
+                if let Some(data) = upcoming.get(number).filter(|data| data.frames > 0) {
+                    self.note_data(link, *number, data.last_text.as_ref());
                 }
             }
-            for write in sockets.into_iter().filter_map(|number| self.take_write(link, number)) {
-                let change = Change::CopyData(Box::new(write));
-                let _ = link
-                    .cluster
-                    .raft()
-                    .proposals()
-                    .persist_without_receipt(change, link.as_call(0));
-            }
+            self.upcoming = Some(upcoming);
+        }
+        for write in sockets.into_iter().filter_map(|number| self.take_write(link, number)) {
+            let change = Change::CopyData(Box::new(write));
+            let _ =
+                link.cluster.raft().proposals().persist_without_receipt(change, link.as_call(0));
         }
         self.entry += 1;
     }
@@ -138,11 +153,21 @@ fn copied_socket(link: &Link, number: SocketNumber) -> Option<(SocketId, u64)> {
     }
 }
 
+fn upcoming_data(frames: &VecDeque<WorkerFrame>) -> FastMap<SocketNumber, UpcomingData> {
+    let mut upcoming = FastMap::<_, UpcomingData>::default();
+    for (number, text) in frames.iter().filter_map(data_of) {
+        let data = upcoming.entry(number).or_default();
+        data.frames += 1;
+        data.last_text = text.cloned();
+    }
+    upcoming
+}
+
 /// The socket and the text of a `data`. A `data_unsaved` has no text.
-fn data_of(frame: &WorkerFrame) -> Option<(SocketNumber, Option<&str>)> {
+fn data_of(frame: &WorkerFrame) -> Option<(SocketNumber, Option<&ByteString>)> {
     let Some(WorkerCommand::Reply(number, reply)) = &frame.command else { return None };
     match reply {
-        WorkerReply::Data(text) => Some((SocketNumber(*number), Some(&**text))),
+        WorkerReply::Data(text) => Some((SocketNumber(*number), Some(text))),
         WorkerReply::DataUnsaved => Some((SocketNumber(*number), None)),
         _ => None,
     }
