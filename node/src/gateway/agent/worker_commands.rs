@@ -170,7 +170,7 @@ impl WorkerAgent {
 
     fn run_frame(&mut self, frame: WorkerFrame) -> Admission {
         self.data.handle_frame(&mut self.link, &frame);
-        if frame.command.as_ref().is_some_and(|command| !admit_packet(&mut self.link, command)) {
+        if !admit_packet(&mut self.link, &frame) {
             return None;
         }
         let Self { link, channels, requests, listing, server_events, load, .. } = self;

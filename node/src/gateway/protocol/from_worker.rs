@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 
 use super::{ArrivalToken, SocketNumber};
 use crate::adapter::EmitFlags;
-use crate::protocol::socketio::{Elements, ParserLimits, Payload, to_well_formed};
+use crate::protocol::socketio::{Body, Elements, ParserLimits, Payload, to_well_formed};
 use crate::server::ConnectError;
 use crate::server::room_names::{name_for_worker, to_join, to_select};
 use crate::state::{CallerLink, Program, SessionEdit, SessionFilter, SocketId, TextPatch};
@@ -153,6 +153,8 @@ pub(crate) struct WorkerFrame {
     pub(crate) command: Option<WorkerCommand>,
     /// The number of the call, or 0.
     pub(crate) call: u64,
+    /// The length of the array of an emit or an ack, or 0.
+    pub(crate) payload_elements: usize,
 }
 
 #[derive(Debug)]
@@ -384,7 +386,7 @@ impl AgentCommand {
 
 impl WorkerFrame {
     pub(crate) fn new(text: impl Into<ByteString>, command: WorkerCommand) -> Self {
-        Self { text: text.into(), command: Some(command), call: 0 }
+        Self { text: text.into(), command: Some(command), call: 0, payload_elements: 0 }
     }
 
     pub(crate) fn accept(SocketNumber(socket): SocketNumber) -> Self {
@@ -429,12 +431,18 @@ pub(crate) fn parse_message(
         }
         let elements = Elements::of(frame);
         let attachments = &mut attachments;
-        let mut reader = CommandParser { message: text, elements, attachments, name: None };
+        let mut reader =
+            CommandParser { message: text, elements, attachments, name: None, payload_elements: 0 };
         let mut command = reader.command();
         if let Some(name) = reader.name {
             command = command.and_then(|command| name.address(command));
         }
-        Some(WorkerFrame { text: text.slice_ref(frame), command, call: std::mem::take(&mut call) })
+        Some(WorkerFrame {
+            text: text.slice_ref(frame),
+            command,
+            call: std::mem::take(&mut call),
+            payload_elements: reader.payload_elements,
+        })
     }))
 }
 
@@ -443,6 +451,7 @@ struct CommandParser<'a> {
     elements: Elements<'a>,
     attachments: &'a mut std::vec::IntoIter<Bytes>,
     name: Option<Box<SocketName>>,
+    payload_elements: usize,
 }
 
 impl CommandParser<'_> {
@@ -623,8 +632,10 @@ impl CommandParser<'_> {
 
     fn payload(&mut self) -> Option<Payload> {
         let (json, count) = (self.text("["), self.number()? as usize);
-        let attachments = self.attachments.take(count).collect();
-        Payload::parse(json?, attachments).ok().filter(|payload| payload.attachments.len() == count)
+        let attachments: Vec<_> = self.attachments.take(count).collect();
+        let body = Body::parse(ByteString::new(), None, json?, count).ok()?;
+        self.payload_elements = body.element_count();
+        (attachments.len() == count).then(|| body.into_payload(attachments))
     }
 
     /// Also returns the `flags` of the frame.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use bytestring::ByteString;
 
-use super::{Payload, ProtocolError, json};
+use super::{Elements, Payload, ProtocolError, json};
 
 /// The most placeholders in a packet in which several refer to the same attachment.
 const MAX_PLACEHOLDERS_WITH_REPEATS: usize = 10;
@@ -40,6 +40,8 @@ pub struct Body {
     json: ByteString,
     /// The number of attachments that follow.
     attachments: usize,
+    /// The length of the array.
+    elements: usize,
 }
 
 impl Body {
@@ -51,12 +53,12 @@ impl Body {
         json: ByteString,
         attachments: usize,
     ) -> Result<Self, ProtocolError> {
-        json::check(&json)?;
+        let elements = json::check_and_count(&json)?;
         if !json.trim_ascii_start().starts_with('[') {
             return Err(ProtocolError::InvalidPayload);
         }
         check_placeholders(&json, attachments)?;
-        Ok(Self { namespace, id, json, attachments })
+        Ok(Self { namespace, id, json, attachments, elements })
     }
 
     /// Takes JSON that a parser of ours has produced, without checking it again.
@@ -67,12 +69,18 @@ impl Body {
         attachments: usize,
     ) -> Self {
         debug_assert!(Self::parse(namespace.clone(), id, json.clone(), attachments).is_ok());
-        Self { namespace, id, json, attachments }
+        let elements = Elements::of(&json).count();
+        Self { namespace, id, json, attachments, elements }
     }
 
     /// The number of attachments that follow.
     pub fn attachments(&self) -> usize {
         self.attachments
+    }
+
+    /// The length of the JSON array.
+    pub(crate) fn element_count(&self) -> usize {
+        self.elements
     }
 
     /// The JSON array with its brackets.
@@ -81,7 +89,7 @@ impl Body {
     }
 
     /// Combines the JSON with all its attachments.
-    pub(super) fn into_payload(self, attachments: Vec<Bytes>) -> Payload {
+    pub(crate) fn into_payload(self, attachments: Vec<Bytes>) -> Payload {
         debug_assert_eq!(attachments.len(), self.attachments, "all attachments have arrived");
         Payload { json: self.json, attachments }
     }

@@ -89,18 +89,30 @@ impl PacketLimits {
 
     /// Checks a JSON array with this number of attachments.
     pub(crate) fn check_parts(self, array: &str, attachments: usize) -> Result<(), ExceededLimit> {
+        let max = usize::from(self.max_elements);
+        // Counting commas is much faster than finding the end of each element.
+        let at_most = array.bytes().filter(|byte| *byte == b',').count() + 1;
+        let elements =
+            if at_most > max { Elements::of(array).take(max + 1).count() } else { at_most };
+        self.check_counted(array, elements, attachments)
+    }
+
+    /// Like [`check_parts`](Self::check_parts), for an array whose elements the parser has counted.
+    pub(crate) fn check_counted(
+        self,
+        array: &str,
+        elements: usize,
+        attachments: usize,
+    ) -> Result<(), ExceededLimit> {
         if attachments > usize::from(self.max_attachments) {
             return Err(ExceededLimit::Attachments);
         }
-        self.check_elements(array)?;
+        self.check_elements(elements)?;
         self.check_depth(array, attachments)
     }
 
-    pub(super) fn check_elements(self, array: &str) -> Result<(), ExceededLimit> {
-        let max = usize::from(self.max_elements);
-        // Counting commas is much faster than finding the end of each element.
-        let commas = array.bytes().filter(|byte| *byte == b',').count();
-        if commas + 1 > max && Elements::of(array).nth(max).is_some() {
+    pub(super) fn check_elements(self, elements: usize) -> Result<(), ExceededLimit> {
+        if elements > usize::from(self.max_elements) {
             return Err(ExceededLimit::Elements);
         }
         Ok(())
@@ -157,6 +169,19 @@ mod tests {
             assert_eq!(refused, Err(ExceededLimit::Elements), "{element}");
         }
         assert_eq!(LIMITS.check_parts(&nested(1, &repeated("1", 200_000)), 0), Ok(()));
+    }
+
+    #[test]
+    fn parser_counts_the_elements_of_the_outer_array() {
+        for element in ["1", r#""a,b""#, " [1,2] ", "[]", "{}", r#"{"a":[1],"b":"]"}"#] {
+            for count in [0, 1, 2, 101] {
+                assert_eq!(
+                    json::check_and_count(&repeated(element, count)),
+                    Ok(count),
+                    "{element}"
+                );
+            }
+        }
     }
 
     #[test]

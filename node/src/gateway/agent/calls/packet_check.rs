@@ -2,8 +2,10 @@
 
 use crate::gateway::agent::link::Link;
 use crate::gateway::agent::warnings::Refused;
-use crate::gateway::protocol::{SocketAction, SocketNumber, WorkerCommand, WorkerReply};
-use crate::protocol::socketio::Payload;
+use crate::gateway::protocol::{
+    SocketAction, SocketNumber, WorkerCommand, WorkerFrame, WorkerReply,
+};
+use crate::protocol::socketio::{PacketLimits, Payload};
 use crate::server::{ErrorKind, check_event};
 use crate::util::limits::shorten;
 
@@ -16,21 +18,25 @@ enum OutgoingPacket<'a> {
     Ack(&'a Payload),
 }
 
-/// Returns false, and warns the worker, if the command has a packet that exceeds a limit. The limits
+/// Returns false, and warns the worker, if the frame has a packet that exceeds a limit. The limits
 /// are the node's settings, or those of the application's own parser where they are higher.
-pub(crate) fn admit_packet(link: &mut Link, command: &WorkerCommand) -> bool {
+pub(crate) fn admit_packet(link: &mut Link, frame: &WorkerFrame) -> bool {
+    let Some(command) = &frame.command else { return true };
     let Some(packet) = packet_of(command) else { return true };
+    let check = |limits: PacketLimits, payload: &Payload| {
+        limits.check_counted(&payload.json, frame.payload_elements, payload.attachments.len())
+    };
     let limits = link.cluster.packet_limits().raised_by(link.hello.parser_limits);
     let (checked, request) = match packet {
         OutgoingPacket::Event { payload, request: 0 } => {
             // The namespace is looked up only for an event that has no room for an offset.
-            let checked = limits.before_offset().check(payload).or_else(|exceeded| {
-                if has_recovery(link, command) { Err(exceeded) } else { limits.check(payload) }
+            let checked = check(limits.before_offset(), payload).or_else(|exceeded| {
+                if has_recovery(link, command) { Err(exceeded) } else { check(limits, payload) }
             });
             (checked, 0)
         }
-        OutgoingPacket::Event { payload, request } => (limits.check(payload), request),
-        OutgoingPacket::Ack(payload) => (limits.check(payload), 0),
+        OutgoingPacket::Event { payload, request } => (check(limits, payload), request),
+        OutgoingPacket::Ack(payload) => (check(limits, payload), 0),
     };
     let checked = checked.map_err(ErrorKind::from).and_then(|()| match packet {
         OutgoingPacket::Event { payload, .. } => check_event(payload).map_err(|error| error.kind()),

@@ -81,7 +81,7 @@ impl Client {
 
     fn check_elements(&self, packet: &Packet) -> Result<(), ProtocolError> {
         let (Packet::Event(body) | Packet::Ack(body)) = packet else { return Ok(()) };
-        Ok(self.limits.packets.check_elements(body.json())?)
+        Ok(self.limits.packets.check_elements(body.element_count())?)
     }
 
     /// Like the official parser, checks the depth only when all attachments have arrived.

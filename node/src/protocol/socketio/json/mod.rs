@@ -21,6 +21,12 @@ pub const MAX_DEPTH: u32 = 127;
 /// Accepts unpaired surrogates (`"\ud83d"`). JavaScript writes one if a string was cut in the
 /// middle of a character.
 pub(super) fn check(text: &str) -> Result<(), ProtocolError> {
+    check_and_count(text).map(drop)
+}
+
+/// Like [`check`]. If the value is an array, returns the number of its elements.
+pub(super) fn check_and_count(text: &str) -> Result<usize, ProtocolError> {
+    let mut elements = 0;
     let mut cursor = JsonCursor { bytes: text.as_bytes(), at: 0 };
     let mut open = ContainerStack::default();
     loop {
@@ -53,7 +59,8 @@ pub(super) fn check(text: &str) -> Result<(), ProtocolError> {
         }
         // A value has ended. The containers that close here end too.
         loop {
-            let Some(container) = open.top() else { return cursor.end() };
+            let Some(container) = open.top() else { return cursor.end().map(|()| elements) };
+            elements += usize::from(open.depth == 1);
             match (container, cursor.next_token()?) {
                 (Container::Array, b',') => break,
                 (Container::Object, b',') => {
