@@ -103,7 +103,7 @@ impl Cluster {
         shutdown: CancellationToken,
     ) -> Arc<Self> {
         let shards = std::thread::available_parallelism().map_or(2, std::num::NonZero::get).min(16);
-        Arc::new(Self {
+        let cluster = Arc::new(Self {
             ends: Arc::new(SocketEnds::new(raft.clone(), tasks.clone(), shutdown.clone())),
             raft,
             peers,
@@ -133,7 +133,15 @@ impl Cluster {
             shutdown,
             failed: CancellationToken::new(),
             shards,
-        })
+        });
+        // The sender expects a report if a socket has connected here just after its packet.
+        let weak = Arc::downgrade(&cluster);
+        cluster.raft.on_unheard_ack(move |node, key| {
+            if let Some(cluster) = weak.upgrade() {
+                cluster.report_ack(Requester { node, key }, AckReport::Count(0));
+            }
+        });
+        cluster
     }
 
     /// The adapter of a namespace. The first call creates it and starts its delivery task.

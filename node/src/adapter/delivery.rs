@@ -364,7 +364,7 @@ fn handle_effect(adapter: &Arc<Adapter>, position: LogPosition, effect: Effect) 
             if let Some(key) = packet.ack
                 && origin.node == adapter.cluster.raft.node_id()
             {
-                adapter.expect_acks(&packet.target, key);
+                adapter.expect_acks(&packet.target, key, position.index);
             }
             let flags = EmitFlags::of_packet(&packet);
             let events = adapter.deliver(Outgoing {

@@ -172,6 +172,13 @@ impl Raft {
         self.shared.outputs.filter_packets(namespace, filter);
     }
 
+    /// Calls `handler` with the sender and the key of each packet with an ack whose namespace has
+    /// no delivery task here. Only the first call has an effect.
+    pub(crate) fn on_unheard_ack(&self, handler: impl Fn(NodeId, u64) + Send + Sync + 'static) {
+        let handler = apply::apply_outputs::UnheardAckHandler(Box::new(handler));
+        self.shared.outputs.unheard_ack_handler.get_or_init(|| handler);
+    }
+
     /// Whether large entries or parcels are on their way, for which changes have to wait. Without a
     /// lease, they are not the reason.
     pub(crate) fn is_transferring(&self) -> bool {

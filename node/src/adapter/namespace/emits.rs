@@ -246,18 +246,21 @@ impl Adapter {
     }
 
     /// Determines which nodes must report acks for a packet of this node. Called at the packet's
-    /// position in the log.
+    /// position in the log, whose entry has this `index`.
     ///
     /// The emit does not wait for a socket that matched at this position but has ended since, or
     /// is no longer on one of these nodes.
-    pub(in crate::adapter) fn expect_acks(&self, target: &Target, key: u64) {
-        let peers = self.interested_peers(target);
-        let asked = peers.iter().copied().chain([self.node_id()]);
+    pub(in crate::adapter) fn expect_acks(&self, target: &Target, key: u64, index: u64) {
+        let me = self.node_id();
+        // The view includes the packet's entry, so it is new enough even without a lease.
+        let nodes = self.view().nodes_of_target(&self.name, target);
+        let asked = nodes.iter().copied().chain([me]);
         self.cluster.ack_collectors.feed(key, |collector| collector.handle_asked(asked));
-        // If a peer died before `handle_asked`, its `handle_node_down` came too early to have an
-        // effect.
+        // A peer that died before `handle_asked` will not report. Neither will a peer that has
+        // registered after the packet, because it does not get the packet.
         let view = self.view();
-        for peer in peers.into_iter().filter(|peer| view.alive(*peer).is_none()) {
+        let will_report = |peer| view.alive(peer).is_some_and(|incarnation| incarnation < index);
+        for peer in nodes.into_iter().filter(|node| *node != me && !will_report(*node)) {
             self.cluster.ack_collectors.feed(key, |collector| collector.handle_node_down(peer));
         }
     }

@@ -197,6 +197,18 @@ async fn acks_are_collected_without_waiting_for_sockets_that_have_ended() {
 }
 
 #[tokio::test]
+async fn node_without_the_namespace_reports_that_no_socket_got_an_emit_with_an_ack() {
+    let node = Node::start(1).await;
+    let cluster = &node.adapter.cluster;
+    let (key, collector) = cluster.ack_collectors.open();
+    cluster.ack_collectors.feed(key, |it| it.handle_asked([node.adapter.node_id()]));
+    let absent = cluster.adapter_without_sockets("/absent".into());
+    let packet = absent.packet(Target::default(), event("ask"), EmitFlags::default(), Some(key));
+    node.adapter.propose_packet(packet, None).await.unwrap();
+    assert!(collector.answers(Duration::ZERO).await.is_complete);
+}
+
+#[tokio::test]
 async fn collector_that_nobody_awaits_is_removed() {
     let node = Node::start(1).await;
     let socket = node.connect().await;

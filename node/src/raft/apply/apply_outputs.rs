@@ -36,6 +36,15 @@ const QUEUED_BATCHES: usize = 256;
 /// handled everything before.
 pub(crate) type PacketFilter = Arc<dyn Fn(&Effect) -> bool + Send + Sync>;
 
+/// Gets the sender and the key of each packet with an ack whose namespace this process lacks.
+pub(crate) struct UnheardAckHandler(pub(crate) Box<dyn Fn(NodeId, u64) + Send + Sync>);
+
+impl fmt::Debug for UnheardAckHandler {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("UnheardAckHandler").finish_non_exhaustive()
+    }
+}
+
 /// The queue to the delivery task of a namespace.
 #[derive(Clone)]
 pub(super) struct NamespaceQueue {
@@ -111,6 +120,7 @@ pub(crate) struct ApplyOutputs {
     /// The hasher has a fixed seed, because a simulation must repeat the order in which the
     /// namespaces are told.
     queues: Mutex<HashMap<Namespace, NamespaceQueue, FixedState>>,
+    pub(crate) unheard_ack_handler: OnceLock<UnheardAckHandler>,
     /// How many departed sockets the state has ever listed.
     departures: watch::Sender<u64>,
     /// Why an entry could not be applied. This ends consensus, and openraft may only report a
@@ -135,6 +145,7 @@ impl ApplyOutputs {
             peers: watch::Sender::new(Arc::new([])),
             handed_over: watch::Sender::new(0),
             queues: Mutex::default(),
+            unheard_ack_handler: OnceLock::new(),
             departures: watch::Sender::new(0),
             failure: OnceLock::new(),
             recent_reconnects: Mutex::default(),

@@ -239,8 +239,16 @@ impl EffectBatch {
                     Err(unsent) => batch = unsent,
                 }
             }
-            for (waiter, outcome) in batch.into_iter().filter_map(|delivery| delivery.waiter) {
-                waiter.resolve(Ok(outcome));
+            for Delivery { news, waiter } in batch {
+                // A batch with such a packet is never skipped, so no task gets this one.
+                if let DeliveryEvent::Applied(_, Effect::Packet(packet, sender)) = news
+                    && let Some((key, handler)) = packet.ack.zip(outputs.unheard_ack_handler.get())
+                {
+                    handler.0(sender.node, key);
+                }
+                if let Some((waiter, outcome)) = waiter {
+                    waiter.resolve(Ok(outcome));
+                }
             }
         }
         outputs.publish_handed_over(view.index());
