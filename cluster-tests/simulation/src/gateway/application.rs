@@ -432,9 +432,6 @@ impl<'a> Application<'a> {
             2 => Some(json!(["close", connection])),
             _ => None,
         };
-        if end.is_some() && connect[7]["remote"] == true {
-            self.journal.note_remote_disconnect(id);
-        }
         let ack = json!(["ack", socket, [frames, echoes, end.is_some()], 0, ack]);
         // Visitors that are offline miss this.
         self.unsent.push(json!(["emit", SIDE, [], [], ["news"], 0, 0, 0, 0]));

@@ -46,8 +46,6 @@ struct Entries {
     moved_asks: BTreeSet<u64>,
     /// The `auth` with which a visitor can recover a socket.
     recoverable: Option<Value>,
-    /// The ids of the sockets that a worker of another node has ended.
-    remote_disconnects: Vec<Value>,
     /// The sizes of each host's tables.
     leftovers: BTreeMap<String, Vec<(&'static str, usize)>>,
     sent: BTreeMap<String, usize>,
@@ -99,14 +97,6 @@ impl Journal {
 
     pub(super) fn has_violations(&self) -> bool {
         !self.lock().violations.is_empty()
-    }
-
-    pub(super) fn note_remote_disconnect(&self, id: &Value) {
-        self.lock().remote_disconnects.push(id.clone());
-    }
-
-    pub(super) fn is_disconnected_remotely(&self, id: &Value) -> bool {
-        self.lock().remote_disconnects.contains(id)
     }
 
     pub(super) fn begin_service(&self, worker: usize) {

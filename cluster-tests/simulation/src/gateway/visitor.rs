@@ -26,7 +26,6 @@ struct Visitor<'a> {
     namespace: &'static str,
     /// With `pid` and `offset`, once the client has them.
     auth: Value,
-    id: Value,
 }
 
 pub(super) async fn visit(connection: &mut Connection, setup: &Setup) {
@@ -38,7 +37,7 @@ pub(super) async fn visit(connection: &mut Connection, setup: &Setup) {
     auth["banned"] = is_banned.into();
     auth["sent_ms"] = now_ms().into();
     connection.send(&format!("0{namespace},{auth}"));
-    let mut visitor = Visitor { connection, journal, namespace, auth, id: Value::Null };
+    let mut visitor = Visitor { connection, journal, namespace, auth };
     if random::number().is_multiple_of(6) {
         let soon = Instant::now() + Duration::from_millis(random::number() % 60);
         visitor.connection.next(soon).await;
@@ -86,7 +85,6 @@ impl Visitor<'_> {
         loop {
             match self.next("its socket").await? {
                 Received::Connect(socket) => {
-                    self.id = socket["sid"].clone();
                     self.auth["pid"] = socket["pid"].clone();
                     break;
                 }
@@ -121,11 +119,6 @@ impl Visitor<'_> {
                     }
                 }
                 Received::Ack(ack, _) => break ack,
-                // A known gap (workers/PROTOCOL.md): the ack of a client at another node can
-                // wait for a reply in another namespace, while the disconnect passes.
-                Received::Disconnect if self.journal.is_disconnected_remotely(&self.id) => {
-                    return None;
-                }
                 other => return self.unexpected(&other),
             }
         };

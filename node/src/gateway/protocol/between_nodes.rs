@@ -64,6 +64,9 @@ pub(crate) enum NoticeContent {
         /// Actions of the worker have failed, or may have. So no ack may reach a client for the
         /// events that the worker has handled so far.
         has_failed: bool,
+        /// The router may send the acks before it has the earlier notices. Those can be in the
+        /// queue of another namespace, and the packets that follow the acks do not wait for them.
+        acks_may_pass: bool,
     },
     /// From an agent to its own router, through the log: the text has the arguments of an ack.
     Ack {

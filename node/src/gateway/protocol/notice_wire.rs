@@ -63,9 +63,19 @@ fn content_to_wire(content: &NoticeContent) -> Content {
         }
         NoticeContent::Part { number, is_last } => Content::Part(proto::Part { number, is_last }),
         NoticeContent::Replaced => Content::Replaced(proto::Empty {}),
-        NoticeContent::Replies { number, is_last, needs_confirmation, has_failed } => {
-            Content::Replies(proto::Replies { number, is_last, needs_confirmation, has_failed })
-        }
+        NoticeContent::Replies {
+            number,
+            is_last,
+            needs_confirmation,
+            has_failed,
+            acks_may_pass,
+        } => Content::Replies(proto::Replies {
+            number,
+            is_last,
+            needs_confirmation,
+            has_failed,
+            acks_may_pass,
+        }),
         NoticeContent::Ack { socket, ack } => Content::Ack(proto::Ack { socket: socket.0, ack }),
         NoticeContent::EarlyRooms { number, socket, ref rooms, change } => {
             Content::EarlyRooms(proto::EarlyRooms {
@@ -109,9 +119,19 @@ fn content_from_wire(content: Content) -> Option<NoticeContent> {
         }
         Content::Part(proto::Part { number, is_last }) => NoticeContent::Part { number, is_last },
         Content::Replaced(_) => NoticeContent::Replaced,
-        Content::Replies(proto::Replies { number, is_last, needs_confirmation, has_failed }) => {
-            NoticeContent::Replies { number, is_last, needs_confirmation, has_failed }
-        }
+        Content::Replies(proto::Replies {
+            number,
+            is_last,
+            needs_confirmation,
+            has_failed,
+            acks_may_pass,
+        }) => NoticeContent::Replies {
+            number,
+            is_last,
+            needs_confirmation,
+            has_failed,
+            acks_may_pass,
+        },
         Content::Ack(proto::Ack { socket, ack }) => {
             NoticeContent::Ack { socket: SocketNumber(socket), ack }
         }
@@ -307,6 +327,7 @@ mod tests {
                 is_last: true,
                 needs_confirmation: false,
                 has_failed: true,
+                acks_may_pass: true,
             },
             NoticeContent::Ack { socket, ack: 4 },
             NoticeContent::Heartbeat,

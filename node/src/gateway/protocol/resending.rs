@@ -45,6 +45,10 @@ impl<T> Unconfirmed<T> {
         self.messages.len()
     }
 
+    pub(crate) fn is_confirmed(&self, number: u64) -> bool {
+        number < self.first
+    }
+
     /// Whether further repeats are useless, so that the channel must end.
     pub(crate) fn is_stuck(&self) -> bool {
         self.repeats >= MAX_REPEATS

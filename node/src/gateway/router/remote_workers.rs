@@ -1,5 +1,6 @@
 //! The router's end of a channel: lets a worker of another node serve clients of this one.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::sync::Notify;
@@ -39,6 +40,8 @@ pub(crate) struct RemoteWorker {
     /// Further frames wait behind these.
     parts: UnsentParts,
     replies: InOrder<Notice>,
+    /// The numbers of the waiting notices in `replies` whose acks have passed the earlier notices.
+    sent_acks: BTreeSet<u64>,
     wake: Arc<Notify>,
     /// Set when the router closes the worker's clients before the channel ends. It is the receipt
     /// of the notice that tells the agent.
@@ -101,18 +104,24 @@ impl Gateway {
         if let NoticeContent::OtherConnections(count) = notice.content {
             self.route(|router, _| router.workers.set_other_connections(id, count));
         }
-        if let NoticeContent::Replies { number, .. } = notice.content {
+        if let NoticeContent::Replies { number, acks_may_pass, .. } = notice.content {
+            let is_early = number > worker.replies.received();
+            if acks_may_pass && is_early && worker.sent_acks.insert(number) {
+                self.send_acks(&notice);
+            }
             worker.replies.insert(number, notice);
         }
         while let Some(Notice { content, text, attachments, .. }) = worker.replies.pop() {
             let is_last = matches!(content, NoticeContent::Replies { is_last: true, .. });
             let frames = parse_message(&text, attachments).into_iter().flatten();
+            let has_sent_acks = worker.sent_acks.remove(&(worker.replies.received() - 1));
             let has_failed = matches!(content, NoticeContent::Replies { has_failed: true, .. });
             if has_failed {
                 self.route(|router, _| router.fail_connects(id, ServerCause::SocketNotCommitted));
             }
             for command in frames.filter_map(|frame| frame.command) {
                 match command {
+                    WorkerCommand::Reply(_, WorkerReply::Ack(..)) if has_sent_acks => {}
                     WorkerCommand::Reply(socket, WorkerReply::Ack(_, ack)) if has_failed => {
                         let socket = SocketNumber(socket).without_slot();
                         self.route(|router, _| router.withhold_ack(socket, ack));
@@ -152,6 +161,16 @@ impl Gateway {
         }
     }
 
+    fn send_acks(&self, notice: &Notice) {
+        for frame in parse_message(&notice.text, notice.attachments.clone()).into_iter().flatten() {
+            if let Some(WorkerCommand::Reply(socket, WorkerReply::Ack(answer, ack))) = frame.command
+            {
+                let socket = SocketNumber(socket).without_slot();
+                self.route(|router, _| router.send_ack(socket, ack, answer));
+            }
+        }
+    }
+
     /// Handles the first notice of a channel.
     fn handle_offer(self: &Arc<Self>, workers: &mut RemoteWorkers, notice: Notice) {
         let channel = notice.channel;
@@ -174,6 +193,7 @@ impl Gateway {
             frames: Unconfirmed::new(),
             parts: UnsentParts::default(),
             replies: InOrder::new(),
+            sent_acks: BTreeSet::new(),
             wake: wake.clone(),
             early_close: None,
             early_rooms: FastMap::default(),

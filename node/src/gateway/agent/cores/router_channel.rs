@@ -61,6 +61,8 @@ pub(crate) struct RouterChannel {
     notices: Unconfirmed<(Namespace, Notice)>,
     /// Whether the next notice says that actions have failed.
     pub(super) has_failed: bool,
+    /// The number of the last notice that says so.
+    last_failed: Option<u64>,
     /// The notices before this number were proposed to the log, or are confirmed.
     logged: u64,
     /// The notices before this number may be sent directly: no earlier change is pending.
@@ -93,6 +95,7 @@ impl RouterChannel {
             namespace: None,
             notices: Unconfirmed::new(),
             has_failed: false,
+            last_failed: None,
             logged: 0,
             sendable: 0,
             confirmations: Vec::new(),
@@ -242,6 +245,17 @@ impl RouterChannel {
         replace(&mut self.logged, self.notices.next_number())..self.logged
     }
 
+    /// Returns the copy of a notice that goes into the log. There, it follows all earlier notices
+    /// of its namespace, so its acks keep their order if they pass those of other namespaces. They
+    /// must not pass a failure, which may withhold them.
+    pub(crate) fn copy_for_log(&self, notice: &Notice) -> Notice {
+        let mut copy = notice.clone();
+        if let NoticeContent::Replies { acks_may_pass, .. } = &mut copy.content {
+            *acks_may_pass = self.last_failed.is_none_or(|it| self.notices.is_confirmed(it));
+        }
+        copy
+    }
+
     /// Asks a router with clients of the worker to confirm the next notice at once.
     pub(crate) fn ask_for_confirmation(&mut self) -> Option<oneshot::Receiver<()>> {
         let (sender, confirmation) = (!self.connections.is_empty()).then(oneshot::channel)?;
@@ -266,8 +280,12 @@ impl RouterChannel {
                 is_last,
                 needs_confirmation: self.needs_confirmation(),
                 has_failed: self.has_failed,
+                acks_may_pass: false,
             },
         );
+        if self.has_failed {
+            self.last_failed = Some(number);
+        }
         let namespace =
             self.namespace.take().map_or_else(|| Namespace::from_static("/"), |(name, _)| name);
         self.notices.push((namespace, notice.with(text, attachments)));
@@ -340,6 +358,23 @@ mod tests {
         assert_eq!(with_ack(false).flush(false), Some(Route::Stream(0)));
         assert_eq!(with_ack(true).flush(true), Some(Route::StreamAfterChanges(0)));
         assert_eq!(with_ack(false).flush(true), Some(Route::Log));
+    }
+
+    #[test]
+    fn acks_in_the_log_pass_no_unconfirmed_failure() {
+        let may_pass = |channel: &RouterChannel, number| {
+            let (_, (_, notice)) = channel.unconfirmed(number..number + 1).next().unwrap();
+            let copy = channel.copy_for_log(notice);
+            matches!(copy.content, NoticeContent::Replies { acks_may_pass: true, .. })
+        };
+        let mut channel = with_ack(false);
+        channel.has_failed = true;
+        channel.seal(false);
+        channel.has_failed = false;
+        channel.seal(false);
+        assert!(!may_pass(&channel, 0) && !may_pass(&channel, 1));
+        channel.handle_notice(Notice::new(ID, 1, NoticeContent::Heartbeat));
+        assert!(may_pass(&channel, 1));
     }
 
     #[test]

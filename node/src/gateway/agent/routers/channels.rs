@@ -39,7 +39,8 @@ fn flush_to_log(
 ) {
     let numbers = channel.flush_to_log();
     for (number, (namespace, notice)) in channel.unconfirmed(numbers) {
-        let (payload, persistence) = (notice.encode(), Some(persistence(link)));
+        let payload = channel.copy_for_log(notice).encode();
+        let persistence = Some(persistence(link));
         let receipt =
             link.cluster.propose_notice(channel.node(), namespace.clone(), payload, persistence);
         let step = PendingStep::Replies { slot: channel.id().slot, number, is_logged: true };
