@@ -51,7 +51,7 @@ draw_seed() {
 
 # These tests of the simulation search for planted bugs, compare two runs, or have only fixed seeds.
 sim_tests_without_new_seeds=(_found seed_repeats_ sockets_of_a_dead_leader node_that_dies_during_a_move users_stay_connected
-  recoveries_wait_for_old_sockets only_a_refused_leader recovered_socket_that_ends)
+  recoveries_wait_for_old_sockets only_a_refused_leader recovered_socket_that_ends emit_with_an_ack_waits)
 
 # Runs $1 consecutive seeds. A file keeps the first one until all have passed, so that a second try cannot replace a failing seed.
 sim_with_new_seeds() {

@@ -320,6 +320,13 @@ fn recovered_socket_that_ends_during_its_check_keeps_its_rooms() {
     assert!(violations.is_empty(), "{violations:#?}");
 }
 
+/// With this seed, a worker emits with an ack just after another node has restarted.
+#[test]
+fn emit_with_an_ack_waits_for_no_node_that_lacks_its_namespace() {
+    let served: Served = simulate("--workers", 486_156, &[]);
+    assert!(served.violations.is_empty(), "{served:#?}");
+}
+
 #[test]
 fn seed_repeats_its_run_with_workers() {
     let run = || simulate::<Served>("--workers", *seeds().start(), &[]);

@@ -3,7 +3,6 @@
 //! These descriptions are not part of the replicated state. The caller of `State::apply` takes
 //! them, or else the next entry discards them.
 
-use std::sync::Arc;
 use std::vec::Drain;
 
 use serde_json::Value;
