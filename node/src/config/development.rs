@@ -110,7 +110,6 @@ impl SettingsReport {
             has_preset_apps: lacks("apps"),
             has_preset_namespaces: adds_features && has_tokens && lacks("auth.namespaces"),
             has_preset_log_filter: lacks("log.filter"),
-            own_worker_timeout: own.config.base.gateway.worker_timeout,
             member: flags.member.clone(),
             trial,
         };

@@ -88,8 +88,6 @@ pub(crate) struct Development {
     pub(crate) has_preset_apps: bool,
     pub(crate) has_preset_namespaces: bool,
     pub(crate) has_preset_log_filter: bool,
-    /// `gateway.worker_timeout` without the preset, as the same settings have it in production.
-    pub(crate) own_worker_timeout: std::time::Duration,
     /// Set in each node of `dev --nodes`.
     pub(crate) member: Option<Arc<DevMember>>,
     /// Set in each node of `try`.

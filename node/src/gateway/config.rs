@@ -8,6 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
 
 use super::placement::Placement;
+use super::protocol::Hello;
 use crate::protocol::engineio::InvalidSetting;
 use crate::server::Secret;
 use crate::util::keys;
@@ -23,7 +24,7 @@ pub struct GatewayConfig {
     pub keys: Vec<Secret>,
     /// Whether the next worker gets the events that a lost worker has handled but not answered.
     pub redeliver: bool,
-    /// A worker that sends nothing for this long is lost.
+    /// A worker that sends nothing for this long is lost, unless it has asked for a longer time.
     #[serde(with = "humantime_serde")]
     pub worker_timeout: Duration,
     /// How long a new client waits while no worker is connected. Then it is turned away.
@@ -145,9 +146,15 @@ impl GatewayConfig {
         (self.worker_timeout / FEWEST_PINGS).clamp(Duration::from_millis(1), LONGEST_HEARTBEAT)
     }
 
-    /// The number of pings within `worker_timeout`.
-    pub(super) fn pings_until_lost(&self) -> u32 {
-        (self.worker_timeout.div_duration_f64(self.heartbeat()).round() as u32).max(FEWEST_PINGS)
+    /// How long the link with this hello may be silent.
+    pub(super) fn link_timeout(&self, hello: &Hello) -> Duration {
+        Duration::from_millis(hello.timeout_ms).min(LONGEST_WAIT).max(self.worker_timeout)
+    }
+
+    /// The number of pings within [`link_timeout`](Self::link_timeout).
+    pub(super) fn pings_until_lost(&self, hello: &Hello) -> u32 {
+        let pings = self.link_timeout(hello).div_duration_f64(self.heartbeat());
+        (pings.round() as u32).max(FEWEST_PINGS)
     }
 }
 
@@ -172,6 +179,16 @@ mod tests {
         assert_eq!(config.check(), Ok(()));
         assert!(config.has_key(b"abc") && config.has_key(b"a-key-of-some-length"));
         assert!(!config.has_key(b"") && !config.has_key(of_abc.as_bytes()));
+    }
+
+    #[test]
+    fn hello_can_raise_the_timeout_of_its_link_up_to_a_day_but_not_lower_it() {
+        let pings = [0, 5000, 145_000, u64::MAX].map(|timeout_ms| {
+            let calls = serde_json::json!({"process": "a", "link": 1, "sent": 0});
+            let hello = serde_json::json!({"version": 1, "calls": calls, "timeout_ms": timeout_ms});
+            GatewayConfig::default().pings_until_lost(&serde_json::from_value(hello).unwrap())
+        });
+        assert_eq!(pings, [20, 20, 145, 86_400]);
     }
 
     #[test]

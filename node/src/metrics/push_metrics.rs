@@ -38,6 +38,7 @@ declare_counters! {
             BadMethod = "BadMethod",
             SlowBody = "SlowBody",
             KeyReused = "KeyReused",
+            OtherChannel = "OtherChannel",
             TooLarge = "TooLarge",
             Overloaded = "Overloaded",
             TooManyKeys = "TooManyKeys",

@@ -44,10 +44,6 @@ pub(super) fn values(full: &FullConfig) -> Value {
         },
         "socketio.serve_client": socketio.serve_client,
     });
-    // Workers then ask for the line that production needs, although the preset of `dev` is longer.
-    if let Some(development) = &full.development {
-        settings["gateway.worker_timeout"] = millis(development.own_worker_timeout).into();
-    }
     let table = |it: RecoveryConfig| json!({"max_age": millis(it.max_age), "skip_middlewares": it.skip_middlewares});
     let mut exceptions = Vec::new();
     for (name, namespace) in &config.namespaces {
@@ -69,7 +65,6 @@ pub(super) fn written(full: &FullConfig) -> Vec<String> {
         let Value::Object(mut settings) = values(config) else { unreachable!("it is an object") };
         settings.insert("engine.path".to_owned(), config.base.engine.path.clone().into());
         settings.remove("recovery_exceptions");
-        settings.remove("gateway.worker_timeout");
         settings
     };
     let defaults = with_path(&FullConfig::default());

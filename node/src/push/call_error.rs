@@ -42,7 +42,7 @@ impl CallError {
             ErrorCode::UnknownCall | ErrorCode::UnknownNamespace => StatusCode::NOT_FOUND,
             ErrorCode::BadMethod => StatusCode::METHOD_NOT_ALLOWED,
             ErrorCode::SlowBody => StatusCode::REQUEST_TIMEOUT,
-            ErrorCode::KeyReused => StatusCode::CONFLICT,
+            ErrorCode::KeyReused | ErrorCode::OtherChannel => StatusCode::CONFLICT,
             ErrorCode::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             ErrorCode::Overloaded | ErrorCode::TooManyKeys | ErrorCode::TooManyRevocations => {
                 StatusCode::TOO_MANY_REQUESTS

@@ -15,6 +15,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use percent_encoding::percent_decode;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tokio::net::{TcpListener, TcpStream};
@@ -38,7 +39,7 @@ use crate::net::{
 };
 use crate::server::Io;
 use crate::util::keys;
-use crate::util::limits::WarningLimit;
+use crate::util::limits::{WarningLimit, shorten};
 
 const OPENAPI: &str = include_str!("openapi.json");
 
@@ -246,6 +247,7 @@ impl PushPort {
     ) -> Result<Answer, CallError> {
         let name = call_name(head)?;
         let permissions = &*self.admit(&head.headers, caller)?;
+        self.check_channel(&head.headers)?;
         let (body, permit) = self.bodies.read(body).await?;
         let once = idempotency(&head.headers, permissions, name, &body)?;
         let mut call = Call::parse(name, &body)?;
@@ -256,6 +258,22 @@ impl PushPort {
         let answer = self.push.run(call, permissions, once).await?;
         name.counter().add(1);
         Ok(answer)
+    }
+
+    /// An emitter that replaces one for Redis names its channel or key. With Redis, its calls would
+    /// not have reached an application with another channel.
+    fn check_channel(&self, headers: &HeaderMap) -> Result<(), CallError> {
+        let Some(header) = headers.get("flotilla-channel") else { return Ok(()) };
+        let channel = percent_decode(header.as_bytes()).decode_utf8_lossy();
+        if !self.push.io.cluster().raft().read_state(|state| state.is_foreign_channel(&channel)) {
+            return Ok(());
+        }
+        let problem = format!(
+            "the emitter has the Redis channel or key {:?}, and the application of this cluster has \
+             a different one; to reach this cluster's clients, use the application's channel or key",
+            shorten(&channel)
+        );
+        Err(CallError::new(ErrorCode::OtherChannel, problem))
     }
 
     fn admit(&self, headers: &HeaderMap, caller: &Caller) -> Result<Arc<Permissions>, CallError> {

@@ -13,6 +13,9 @@ pub(crate) struct Program {
     pub(super) name: Box<str>,
     /// The channel or key of the application's Redis adapter. Empty if the worker names none.
     pub(super) channel: Box<str>,
+    /// Whether the user has said which workers belong together. The channel then tells only the
+    /// emitters of other applications apart, and no workers.
+    pub(super) ignores_channel: bool,
 }
 
 /// How a listed worker relates to the clients.
@@ -35,8 +38,13 @@ impl Standing {
 }
 
 impl Program {
-    pub(crate) fn new(application: &str, name: &str, channel: &str) -> Self {
-        Self { application: application.into(), name: name.into(), channel: channel.into() }
+    pub(crate) fn new(application: &str, name: &str, channel: &str, ignores_channel: bool) -> Self {
+        Self {
+            application: application.into(),
+            name: name.into(),
+            channel: channel.into(),
+            ignores_channel,
+        }
     }
 
     /// Why `other` must not serve beside this program.
@@ -59,7 +67,9 @@ impl Program {
     }
 
     fn refusal_of_channel(&self, other: &Self) -> Option<Outcome> {
-        differ(&self.channel, &other.channel).then(|| Outcome::OtherChannel((*self.channel).into()))
+        let is_ignored = self.ignores_channel || other.ignores_channel;
+        (!is_ignored && differ(&self.channel, &other.channel))
+            .then(|| Outcome::OtherChannel((*self.channel).into()))
     }
 
     /// Takes the names that this program leaves open from an earlier worker of the same program.
@@ -70,6 +80,7 @@ impl Program {
             }
             if self.channel.is_empty() {
                 self.channel.clone_from(&earlier.channel);
+                self.ignores_channel = earlier.ignores_channel;
             }
         }
         self

@@ -122,7 +122,8 @@ impl WorkerTable {
         match (step, at) {
             (WorkerStep::Up { name, application, program, data, profile }, None) => {
                 let channel = profile.as_ref().map_or("", |profile| &*profile.channel);
-                let program = Program::new(&application, &program, channel);
+                let ignores_channel = profile.as_ref().is_some_and(|it| it.ignores_channel);
+                let program = Program::new(&application, &program, channel, ignores_channel);
                 let has_handlers = profile.is_none_or(|profile| profile.has_handlers);
                 let standing = match self.standing_for(&program, has_handlers) {
                     Ok(standing) => standing,
@@ -188,6 +189,14 @@ impl WorkerTable {
         } else {
             Ok(Standing::LacksHandlers)
         }
+    }
+
+    /// Whether the served application has Redis channels, and `channel` is none of them.
+    pub(super) fn is_foreign_channel(&self, channel: &str) -> bool {
+        let serving = self.rows.iter().filter(|row| row.standing.takes_clients());
+        let programs = serving.map(|row| &row.program).chain(&self.served);
+        let mut own = programs.map(|it| &*it.channel).filter(|it| !it.is_empty()).peekable();
+        own.peek().is_some() && own.all(|it| it != channel)
     }
 
     /// Remembers a program with handlers, and displaces the workers that must not stay beside it.

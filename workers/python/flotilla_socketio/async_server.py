@@ -13,7 +13,6 @@ from socketio import asgi, async_server  # type: ignore[import-untyped]
 from flotilla_worker import ConfigurationError
 from flotilla_worker.calls.emit_runs import EmitRuns
 from flotilla_worker.data.session import Filter
-from flotilla_worker.emitter.batch import without_blocking
 from flotilla_worker.link.link import Uplink
 from flotilla_worker.link.payload import target_rooms
 from flotilla_worker.settings import NODE_WAIT
@@ -192,8 +191,10 @@ class AsyncServer(BaseServer, AsyncPresence, async_server.AsyncServer):  # type:
         if kept := self._kept_for_emit(rooms, session, ignore_queue):
             await kept.emit(event, data, namespace or "/", rooms, skip_sid, callback, direct)
             await self._pace(kept.bridge)
-        elif emitter := self._pushing(is_local=ignore_queue and session is None):
-            await without_blocking(emitter.emit, event, data, namespace, rooms, skip_sid, callback, session=session)
+        elif (emitter := self._pushing(is_local=ignore_queue and session is None)) and await self._try_push(
+            emitter.emit, event, data, namespace, rooms, skip_sid, callback, session=session
+        ):
+            return
         elif bridge := self.bridge:
             bridge.emit(event, data, namespace or "/", rooms, skip_sid, callback, ignore_queue, session, direct)
             await self._pace(bridge)

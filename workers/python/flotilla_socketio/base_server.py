@@ -9,13 +9,13 @@ from typing import Any
 
 from socketio import exceptions  # type: ignore[import-untyped]
 
-from flotilla_worker import AsyncEmitter, ConfigurationError, Emitter
+from flotilla_worker import AsyncEmitter, ConfigurationError, Emitter, PushError
 from flotilla_worker.data.session import Filter, checked_filter, matches
-from flotilla_worker.emitter.batch import Batch
+from flotilla_worker.emitter.batch import Batch, without_blocking
 
 from .adapters.bridged_manager import is_queue
 from .adapters.kept_manager import KeptManager
-from .adapters.queues import ManagerMembers, attach, has_other_channel
+from .adapters.queues import ManagerMembers, attach, check_no_filter, has_other_channel, note_refusal
 from .adapters.replaced_manager import check_manager, route_calls, show_through
 from .calls import local_servers
 from .calls.bridge import Bridge, Runner
@@ -100,7 +100,7 @@ class BaseServer:
         if isinstance(emitter, Emitter):
             self._emitter = emitter
         elif has_cluster() and has_push():
-            self._emitter = Emitter()
+            self._emitter = Emitter(channel=getattr(self._write_only_manager, "channel", None))
         if self._emitter and not self._emitter.json:
             self._emitter.json = json_module(self.packet_class)  # type: ignore[attr-defined]
         return self._emitter is not None and self._emitter is emitter
@@ -134,6 +134,21 @@ class BaseServer:
             self.bridge.warn_once("push", "an emit waits for the start of the server. In a job, set FLOTILLA_PUSH_URL")
         return self._emitter
 
+    async def _try_push(self, method: Callable[..., object], *args: object, **options: object) -> bool:
+        """Returns `False` if the nodes have refused the channel, so that python-socketio must publish the call."""
+        manager = self._write_only_manager
+        try:
+            if self.is_asyncio_based():  # type: ignore[attr-defined]
+                await without_blocking(method, *args, **options)
+            else:
+                method(*args, **options)
+        except PushError as error:
+            note_refusal(manager, error)
+            check_no_filter(manager, options)
+            self._use_queue(manager)
+            return False
+        return True
+
     def _use_queue(self, given: Any) -> None:
         """Leaves all further calls to python-socketio, which publishes them through the write-only manager."""
         manager = given._original if isinstance(given, ManagerMembers) else given
@@ -164,11 +179,6 @@ class BaseServer:
     def _own_targets(self, sid: str | None, namespace: str | None, session: Filter | None) -> list[str | None]:
         return [sid] if session is None else [*self._own_sockets(namespace, sid, None, session)]
 
-    async def _push(self, method: Callable[..., None], *args: object, **options: object) -> None:
-        if self.is_asyncio_based():  # type: ignore[attr-defined]
-            return await asyncio.to_thread(method, *args, **options)
-        method(*args, **options)
-
     async def _call_original(self, method: str, *args: object) -> None:
         if inspect.iscoroutine(result := getattr(super(), method)(*args)):
             await result
@@ -179,8 +189,10 @@ class BaseServer:
         method = "enter_room" if kind == "join" else "leave_room"
         if kept := self._kept(session):
             await kept.change_room(kind, sid, room, namespace or "/")
-        elif emitter := self._pushing():
-            await self._push(getattr(emitter, method), sid, namespace, room, session=session)
+        elif (emitter := self._pushing()) and await self._try_push(
+            getattr(emitter, method), sid, namespace, room, session=session
+        ):
+            return
         elif self.bridge:
             self.bridge.change_room(kind, sid, room, namespace or "/", session)
         else:
@@ -190,8 +202,8 @@ class BaseServer:
     async def _route_close_room(self, room: object, namespace: str | None) -> None:
         if kept := self._kept(None):
             await kept.close_room(room, namespace or "/")
-        elif emitter := self._pushing():
-            await self._push(emitter.close_room, room, namespace)
+        elif (emitter := self._pushing()) and await self._try_push(emitter.close_room, room, namespace):
+            return
         elif self.bridge:
             self.bridge.close_room(room, namespace or "/")
         else:
@@ -204,8 +216,10 @@ class BaseServer:
             return
         if kept := self._kept(session, is_local or self._is_own(sid, namespace)):
             await kept.disconnect(sid, namespace or "/")
-        elif emitter := self._pushing(is_local and session is None):
-            await self._push(emitter.disconnect, sid, namespace, session=session)
+        elif (emitter := self._pushing(is_local and session is None)) and await self._try_push(
+            emitter.disconnect, sid, namespace, session=session
+        ):
+            return
         elif self.bridge:
             await self.bridge.disconnect(sid, namespace or "/", session)
         else:

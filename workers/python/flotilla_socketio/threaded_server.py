@@ -181,8 +181,10 @@ class Server(BaseServer, BlockingPresence, server.Server):  # type: ignore[misc]
         if kept := self._kept_for_emit(rooms, session, ignore_queue):
             run_blocking(kept.emit(event, data, namespace or "/", rooms, skip_sid, callback, direct))
             self._pace(kept.bridge)
-        elif emitter := self._pushing(is_local=ignore_queue and session is None):
-            emitter.emit(event, data, namespace, rooms, skip_sid, callback, session=session)
+        elif (emitter := self._pushing(is_local=ignore_queue and session is None)) and run_blocking(
+            self._try_push(emitter.emit, event, data, namespace, rooms, skip_sid, callback, session=session)
+        ):
+            return
         elif bridge := self.bridge:
             bridge.emit(event, data, namespace or "/", rooms, skip_sid, callback, ignore_queue, session, direct)
             self._pace(bridge)

@@ -8,13 +8,16 @@ import pytest
 import socketio
 
 from flotilla_socketio import AsyncServer, ConfigurationError, Emitter, Server
+from flotilla_socketio.adapters import queues
 from flotilla_socketio.adapters.queues import MANAGERS
 from flotilla_socketio.flask import SocketIO
 from flotilla_socketio.process import process
+from flotilla_worker.emitter.push import PushClient, PushError
 
 # No test connects to these addresses.
 QUEUE_URL = "redis://127.0.0.1:1"
 NODE_URL = "http://127.0.0.1:1"
+REAL_CALL = Emitter._call
 Manager, AsyncManager = MANAGERS["RedisManager"], MANAGERS["AsyncRedisManager"]
 
 
@@ -56,6 +59,45 @@ def test_calls_stay_on_the_queue_if_the_application_has_another_channel(destinat
         if inspect.iscoroutine(result := call()):
             asyncio.run(result)
     assert destinations == [expected, expected]
+
+
+@pytest.fixture
+def shop_cluster(destinations, monkeypatch):
+    """Stands in for a node whose application has the channel "shop"."""
+
+    def attempt(_client, _node, _name, _body, headers, _deadline):
+        if headers.get("Flotilla-Channel", "shop") != "shop":
+            raise PushError("the application has a different channel", "OtherChannel", "no", 409)
+        destinations.append("cluster")
+        return {}
+
+    monkeypatch.setattr(Emitter, "_call", REAL_CALL)
+    monkeypatch.setattr(PushClient, "_attempt", attempt)
+    monkeypatch.setattr(queues, "refused_channels", set())
+
+
+@pytest.mark.usefixtures("shop_cluster")
+@pytest.mark.parametrize("create", SENDERS.values(), ids=SENDERS)
+@pytest.mark.parametrize("first", ["emit", "close_room"])
+@pytest.mark.parametrize(("channel", "expected"), [("staff", "queue"), ("shop", "cluster")])
+def test_job_without_a_server_publishes_if_the_nodes_refuse_its_channel(destinations, create, first, channel, expected):
+    sender = create(channel)
+    for name in first, "emit":
+        if inspect.iscoroutine(result := getattr(sender, name)("orders", "/")):
+            asyncio.run(result)
+    assert destinations == [expected, expected]
+
+
+@pytest.mark.usefixtures("shop_cluster")
+def test_refused_call_that_the_queue_cannot_take_raises(destinations):
+    with pytest.raises(PushError, match="OtherChannel"):
+        Emitter(QUEUE_URL, "staff").emit("order", 1)
+    manager = Manager(QUEUE_URL, "staff", True)
+    with pytest.raises(PushError, match="OtherChannel"), manager.batch():
+        manager.emit("order", 1)
+    with pytest.raises(ConfigurationError, match="session filter"):
+        manager.emit("order", 1, session={"user": "7"})
+    assert destinations == []
 
 
 @pytest.mark.parametrize("kind", [Manager, Subclass])

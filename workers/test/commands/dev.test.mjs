@@ -11,7 +11,6 @@ import { prints } from "../lib/advice.mjs";
 import { ask, connect, next } from "../lib/clients.mjs";
 import { FLOTILLA, Process, metricOf, path, until, within } from "../lib/cluster.mjs";
 import { launch } from "../lib/launch.mjs";
-import { printedWarnings } from "../lib/printed-warnings.mjs";
 import { rawWorker } from "../lib/raw-worker.mjs";
 import { pair, serve } from "../lib/servers.mjs";
 
@@ -66,26 +65,20 @@ test("a worker serves clients with and without a token, and push reaches them", 
   await until("a member", async () => (await node.push("members", { to: { rooms: ["user:7"] } })).total === 1);
 });
 
-test("the printed start commands make workers, which ask for the worker_timeout of production", async (t) => {
+test("the printed start commands make workers", async (t) => {
   const cwd = folder();
   const node = await dev(t, cwd);
   await prints(node, /^ +Python +.*\n/m);
   symlinkSync(path("node_modules"), join(cwd, "node_modules"));
-  writeFileSync(join(cwd, "server.js"), 'new (require("socket.io").Server)({ pingTimeout: 60000 }).listen(0);');
+  writeFileSync(join(cwd, "server.js"), 'new (require("socket.io").Server)().listen(0);');
   writeFileSync(join(cwd, "package.json"), "{}");
-  const python = 'socketio.ASGIApp(socketio.AsyncServer(async_mode="asgi", ping_timeout=60))';
+  const python = 'socketio.ASGIApp(socketio.AsyncServer(async_mode="asgi"))';
   writeFileSync(join(cwd, "main.py"), `import socketio\napp = ${python}\n`);
   for (const [, command] of [/^ +Node.js +(.*)/m, /^ +Python +(.*)/m].map((row) => row.exec(node.output))) {
     const env = { FLOTILLA_URL: node.workersUrl, UVICORN_PORT: "0", FLOTILLA_PROGRAM: "both" };
-    const worker = launch(t, ["sh", "-c", `cd "$0" && ${command}`, cwd], env);
-    await worker.says(/worker_timeout = "85000ms"/);
+    launch(t, ["sh", "-c", `cd "$0" && ${command}`, cwd], env);
   }
-});
-
-test("the worker_timeout of production causes no process warning, at which a program may exit", async (t) => {
-  const warnings = printedWarnings(t);
-  await serve(t, {}, { node: await dev(t, folder()), pingTimeout: 60_000 });
-  await until("the printed warning", () => warnings.some((line) => line.includes("worker_timeout")));
+  await prints(node, /(worker has connected[^]*){2}/);
 });
 
 test("the node warns when its admin UI hides a namespace of a worker", async (t) => {

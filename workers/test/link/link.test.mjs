@@ -8,7 +8,6 @@ import { Server } from "@flotilla/socket.io";
 import { WebSocketServer } from "ws";
 import { BacklogReports } from "../../node/lib/link/backlog-reports.js";
 import { NOT_NEEDED } from "../../node/lib/link/dialer.js";
-import { differingSettings } from "../lib/differing-settings.mjs";
 import { WebSocketClient } from "../../node/lib/link/websocket.js";
 import { Cluster, path, until, within } from "../lib/cluster.mjs";
 import { WELCOME as SCRIPTED_WELCOME, scriptedNode } from "../lib/scripted.mjs";
@@ -178,19 +177,27 @@ test("a silent link stays while no node answers, and ends before its timeout whe
 test("a worker that has lost its link while it was blocked says so", async (t) => {
   const node = await scriptedNode(t);
   const { link } = await start(t, node, { heartbeat_ms: 60_000, timeout_ms: 120_000 });
-  const warned = nextWarning(t, /blocked for \d+(\.\d)? s, and gateway.worker_timeout is 120 s/);
+  const warned = nextWarning(t, /blocked for \d+(\.\d)? s, and the node waits for 120 s/);
   const now = performance.now.bind(performance);
   t.mock.method(performance, "now", () => now() + 130_000);
   link.ws.terminate();
   await warned;
 });
 
-test("a raised pingTimeout prints gateway.worker_timeout, unless that is long enough", () => {
-  const printed = (pingTimeout, timeout) =>
-    differingSettings({ pingTimeout }, [], { "gateway.worker_timeout": timeout });
-  assert.equal(printed(120_000, 20_000), '[gateway]\nworker_timeout = "145000ms"');
-  assert.equal(printed(2 ** 31, 20_000), '[gateway]\nworker_timeout = "86400000ms"');
-  assert.deepEqual([printed(120_000, 145_000), printed(2 ** 31, 86_400_000), printed(20_000, 5000)], ["", "", ""]);
+test("a worker asks for a longer timeout only if the application has raised pingTimeout", async (t) => {
+  for (const [options, expected] of [
+    [{ pingTimeout: 120_000 }, 145_000],
+    [{ pingTimeout: "60000", pingInterval: 1000.5 }, 61_000],
+    [{ pingTimeout: Infinity }, 86_425_000],
+    [{ pingTimeout: 20_000, pingInterval: 60_000 }, undefined],
+    [{}, undefined],
+  ]) {
+    const node = await scriptedNode(t);
+    const io = new Server({ ...options, flotilla: { url: node.workersUrl, drainTimeout: 0 } });
+    const [link] = await Promise.all([node.link(WELCOME), io.start()]);
+    await io.close();
+    assert.equal(link.hello.timeout_ms, expected);
+  }
 });
 
 test("a worker reports each event that no handler completes, and the application sees its own errors", async (t) => {

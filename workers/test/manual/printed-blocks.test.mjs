@@ -90,14 +90,12 @@ test("the block of a Node.js worker, for a node with and without recovery", () =
 });
 
 test("the block of a Python worker", () => {
-  const code = `from types import SimpleNamespace
-from flotilla_socketio.process.settings_check import *
-timeout = worker_timeout(SimpleNamespace(ping_interval=1, ping_timeout=300), {"timeout_ms": 1, "settings": {}})
-print(block_of([Setting(PARSER, "msgpack"), *path_setting(["/li ve/é/"], DEFAULT_PATH), *timeout]))`;
+  const code = `from flotilla_socketio.process.settings_check import *
+print(block_of([Setting(PARSER, "msgpack"), *path_setting(["/li ve/é/"], DEFAULT_PATH)]))`;
   const { stdout, stderr } = spawnSync(path(".venv/bin/python"), ["-c", code], {
     cwd: path("python"),
     encoding: "utf8",
   });
-  assert.match(stdout, /parser.*\n.*path.*\n.*worker_timeout/, stderr);
+  assert.match(stdout, /parser.*\n.*path/, stderr);
   assertCanBeAdded(stdout);
 });

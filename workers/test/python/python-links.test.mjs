@@ -176,7 +176,7 @@ describe("a Python worker", { concurrency: 4 }, () => {
         const pings = setInterval(() => ws.ping(), 100);
         t.after(() => clearInterval(pings));
         await says(/silent, while another node responds/);
-        await says(/this worker was blocked for \d+ s, and gateway.worker_timeout is 2 s/);
+        await says(/this worker was blocked for \d+ s, and the node waits for 2 s/);
         ws.terminate();
       });
 
@@ -252,7 +252,7 @@ describe("a Python worker", { concurrency: 4 }, () => {
     test(`${MODE}: with the handover reconnect, handles the events that follow a planned close`, async (t) => {
       const OPTIONS = JSON.stringify({ ping_timeout: 300 });
       const env = { MODE, OPTIONS, FLOTILLA_HANDOVER: "reconnect", FLOTILLA_WORKER_DRAIN_TIMEOUT: "60000" };
-      const { worker, says, link: nextLink } = await start(t, env);
+      const { worker, link: nextLink } = await start(t, env);
       const link = await nextLink({}, connect(1), connect(2));
       // The client of a lost worker does not wait behind a backlog.
       link.send(...Array(200).fill(event(1, 0, "epoch")), event(1, 9, "epoch"), connect(3).with(5, 2));
@@ -273,7 +273,7 @@ describe("a Python worker", { concurrency: 4 }, () => {
         ["close", 2, true],
       ]);
       assert.deepEqual([framesOf(link, "ack").length, framesOf(link, "dropped")], [2, []]);
-      await says(/^gateway.worker_timeout = "325000ms"$/m);
+      assert.equal(link.hello.timeout_ms, 325_000);
       await within("the end of the worker", worker.ended);
       const ends = worker.output.match(/^disconnect .*/gm).sort();
       assert.deepEqual(ends, ["disconnect s1 server disconnect", "disconnect s2 server disconnect"]);

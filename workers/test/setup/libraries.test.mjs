@@ -1,7 +1,9 @@
 // What applications bring along: tracing, DEBUG, bundlers, @socket.io/sticky, an old emitter, and a hidden TypeError.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { mkdirSync, writeFileSync } from "node:fs";
+import { createServer } from "node:http";
 import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { build } from "esbuild";
@@ -161,6 +163,37 @@ test("an emitter with another key than the process's Redis adapter reaches no cl
   assert.match(output, /import it from @socket.io\/redis-emitter/);
   await until("the emit with the adapter's key", () => heard.length > 0);
   assert.deepEqual(heard, ["sale"]);
+});
+
+test("a job's Redis emitter makes the same calls as without Flotilla once the nodes refuse its key", async (t) => {
+  const channels = [];
+  const node = createServer((request, response) => {
+    channels.push(request.headers["flotilla-channel"]);
+    const error = { code: "OtherChannel", message: "as planned", happened: "no" };
+    request.resume().on("end", () => response.writeHead(409).end(JSON.stringify({ error })));
+  }).listen(0, "127.0.0.1");
+  t.after(() => node.close().closeAllConnections());
+  await once(node, "listening");
+  const code = `
+    const { Emitter } = require("@socket.io/redis-emitter");
+    const publish = (channel, message) => console.log("published", channel, Buffer.from(message).toString("hex"));
+    const emitter = new Emitter({ publish }, { key: "stäff" });
+    const [room, order] = [emitter.to(7).except("ann"), { items: [Buffer.from("a")] }];
+    const first = room.emit("order", order);
+    order.items.pop();
+    emitter.of("/a").volatile.emit("typing");
+    room.socketsJoin(8);
+    room.socketsLeave(["b"]);
+    room.disconnectSockets(true);
+    Promise.resolve(first).then(() => [emitter, room].forEach((target) => target.emit("later")));`;
+  const run = async (env) => {
+    const job = launch(t, ["node", "--require", REGISTER, "--eval", code], env);
+    return [(await outputOf(job)).match(/^published .*/gm), await job.ended];
+  };
+  const [official] = await run({});
+  assert.equal(official.length, 7);
+  assert.deepEqual(await run({ FLOTILLA_PUSH_URL: `http://127.0.0.1:${node.address().port}` }), [official, 0]);
+  assert.deepEqual(channels, ["st%C3%A4ff"]);
 });
 
 test("under register, a Redis emitter with a second key throws, because it would reach the same clients", async (t) => {

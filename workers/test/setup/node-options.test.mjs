@@ -114,19 +114,18 @@ test("a worker that a node has welcomed only warns of differences, and asks no l
 
 test("in a trial, the worker sends the same block before and after the nodes restart, without a warning", async (t) => {
   const options = { ...LIVE, pingInterval: 1000, pingTimeout: 60_000 };
-  const frame = { trial: true, settings: { "gateway.worker_timeout": 20_000 } };
+  const frame = { trial: true };
   const expected = ["options", BLOCK];
   const { node, link, started, output } = await offer(t, options, frame);
   assert.deepEqual(await link.take("options"), expected);
   link.ws.close(1013);
 
-  const settings = { ...frame.settings, "engine.add_trailing_slash": false };
+  const settings = { "engine.add_trailing_slash": false };
   const next = await node.offerSettings({ ...frame, path: "/live", settings });
   assert.deepEqual(await next.take("options"), expected);
   next.welcome();
   await started;
   await until("the count of handled frames", () => next.frames.length > 0);
   assert.deepEqual(next.frames, [["done", 1]]);
-  assert.match(output(), /in production.*\n\n\[gateway\]\nworker_timeout = "61000ms"/);
   assert.doesNotMatch(output(), /Warning/);
 });

@@ -19,12 +19,10 @@ const text = oneOf(undefined, false, "", "/", "live", "/live/", "/a b", "/a/../b
 const options = some({
   path: text,
   addTrailingSlash: flag,
-  pingInterval: number,
-  pingTimeout: number,
   connectionStateRecovery: fc.oneof(flag, some({ maxDisconnectionDuration: number, skipMiddlewares: flag })),
 });
 
-const print = (given) => differingSettings(given, ["/", "/a.b", "/a,b"], { "gateway.worker_timeout": 20_000 });
+const print = (given) => differingSettings(given, ["/", "/a.b", "/a,b"], {});
 
 test(`a node accepts the printed settings, SEED=${SEED}`, async (t) => {
   const cluster = new Cluster();

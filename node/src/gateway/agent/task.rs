@@ -196,7 +196,7 @@ pub(super) async fn run(gateway: Arc<Gateway>, hello: Hello, mut stream: WorkerS
 
 impl Gateway {
     /// The content of `welcome` for the worker of this agent.
-    pub(super) fn welcome(&self, agent: u64) -> Value {
+    pub(super) fn welcome(&self, agent: u64, hello: &Hello) -> Value {
         let Self { config, node, .. } = self;
         json!({
             "version": VERSION,
@@ -207,7 +207,7 @@ impl Gateway {
             "path": node.client_path,
             "proxy_secret": node.proxy_secret,
             "heartbeat_ms": config.heartbeat().as_millis() as u64,
-            "timeout_ms": config.worker_timeout.as_millis() as u64,
+            "timeout_ms": config.link_timeout(hello).as_millis() as u64,
             "max_message_bytes": config.max_message_bytes,
             "max_data_bytes": config.max_data_bytes,
             // Only workers of 0.2.0 read these two. See proto/FORMATS.md.
@@ -250,7 +250,7 @@ impl WorkerAgent {
         let Link { gateway, hello, worker, outgoing, .. } = &mut self.link;
         let names = hello.namespaces.clone();
         if !has_moved {
-            let mut welcome = gateway.welcome(channel.agent);
+            let mut welcome = gateway.welcome(channel.agent, hello);
             welcome["settled"] = settled.into();
             welcome["previous_node_alive"] = is_previous_node_alive.into();
             if hello.only_emits {
@@ -319,7 +319,7 @@ impl WorkerAgent {
                 }
                 _ = pings.tick() => {
                     let expects_pong = self.may_read() && !self.listing.awaits_last_save();
-                    stream.ping(expects_pong, self.link.gateway.config.pings_until_lost())?;
+                    stream.ping(expects_pong, self.link.pings_until_lost())?;
                 }
                 () = &mut stopping => {
                     // A node that has just started must get its offer, so that it can take the worker.

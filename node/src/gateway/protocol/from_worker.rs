@@ -50,6 +50,9 @@ pub(crate) struct Hello {
     /// The channel or key of the application's Redis adapter, or empty.
     #[serde(default)]
     pub(crate) channel: String,
+    /// Whether the worker may serve beside workers with other channels.
+    #[serde(default)]
+    pub(crate) ignores_channel: bool,
     /// Whether the server has neither a handler nor middleware for clients.
     #[serde(default)]
     pub(crate) lacks_handlers: bool,
@@ -74,6 +77,9 @@ pub(crate) struct Hello {
     /// Where these limits exceed the node's settings, they apply to the worker's emits and acks.
     #[serde(default)]
     pub(crate) parser_limits: ParserLimits,
+    /// If it exceeds `gateway.worker_timeout`, it replaces that setting for this link.
+    #[serde(default)]
+    pub(crate) timeout_ms: u64,
     /// The language and version of the worker's package.
     #[serde(default)]
     pub(crate) package: Option<String>,
@@ -136,7 +142,7 @@ impl Hello {
     }
 
     pub(crate) fn program(&self) -> Program {
-        Program::new(&self.application, &self.program, &self.channel)
+        Program::new(&self.application, &self.program, &self.channel, self.ignores_channel)
     }
 
     /// Whether the worker is known to handle the events of a connection after it has sent `close`.

@@ -23,13 +23,19 @@ pub(crate) enum WorkerStep {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Profile {
     pub(crate) channel: ByteString,
+    pub(crate) ignores_channel: bool,
     pub(crate) has_handlers: bool,
 }
 
 impl Profile {
     /// A worker without a profile has handlers, and names no channel.
-    pub(crate) fn unless_plain(channel: ByteString, has_handlers: bool) -> Option<Box<Self>> {
-        (!channel.is_empty() || !has_handlers).then(|| Box::new(Self { channel, has_handlers }))
+    pub(crate) fn unless_plain(
+        channel: ByteString,
+        ignores_channel: bool,
+        has_handlers: bool,
+    ) -> Option<Box<Self>> {
+        (!channel.is_empty() || !has_handlers)
+            .then(|| Box::new(Self { channel, ignores_channel, has_handlers }))
     }
 }
 

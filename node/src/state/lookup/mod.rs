@@ -289,6 +289,11 @@ impl State {
         self.workers.standing_for(program, has_handlers)
     }
 
+    /// Whether an emitter for this Redis channel or key is meant for another application.
+    pub(crate) fn is_foreign_channel(&self, channel: &str) -> bool {
+        self.workers.is_foreign_channel(channel)
+    }
+
     pub(crate) fn has_workers(&self) -> bool {
         !self.workers.rows.is_empty()
     }

@@ -30,6 +30,7 @@ impl State {
             application: row.program.application.to_string(),
             program: row.program.name.to_string(),
             channel: row.program.channel.to_string(),
+            ignores_channel: row.program.ignores_channel,
             standing: match row.standing {
                 Standing::HasHandlers => 0,
                 Standing::LacksHandlers => 1,
@@ -63,6 +64,7 @@ impl State {
                 application: program.application.to_string(),
                 name: program.name.to_string(),
                 channel: program.channel.to_string(),
+                ignores_channel: program.ignores_channel,
             }),
             callers: callers.collect(),
             workers: workers.collect(),
@@ -89,7 +91,12 @@ impl State {
                 agent: row.agent,
                 owner: Owner { node: owner.node, incarnation: owner.incarnation },
                 name: row.name,
-                program: Program::new(&row.application, &row.program, &row.channel),
+                program: Program::new(
+                    &row.application,
+                    &row.program,
+                    &row.channel,
+                    row.ignores_channel,
+                ),
                 standing: match row.standing {
                     0 => Standing::HasHandlers,
                     1 => Standing::LacksHandlers,
@@ -117,7 +124,8 @@ impl State {
             snapshot.tenure.unwrap_or_default();
         self.workers.tenure = Tenure { number, agent, process, has_ended };
         let served = snapshot.served_program.as_ref();
-        self.workers.served = served.map(|it| Program::new(&it.application, &it.name, &it.channel));
+        self.workers.served = served
+            .map(|it| Program::new(&it.application, &it.name, &it.channel, it.ignores_channel));
         self.workers.epoch = snapshot.worker_epoch;
         for row in &snapshot.buckets {
             let bucket = row.bucket.try_into().map_err(|_| "a bucket is out of range")?;

@@ -5,11 +5,12 @@ use super::*;
 const GONE: WorkerStep = WorkerStep::Gone { may_return: false };
 
 impl Log {
-    /// `program` has the application, the program and the channel, with slashes between them.
+    /// `program` has the application, the program and the channel, with slashes between them. A
+    /// fourth part makes the worker ignore its channel.
     fn link_program(&mut self, agent: u64, program: &str, has_handlers: bool) -> Outcome {
         let mut names = program.split('/').map(ByteString::from);
         let [application, program, channel] = [(); 3].map(|()| names.next().unwrap_or_default());
-        let profile = Profile::unless_plain(channel, has_handlers);
+        let profile = Profile::unless_plain(channel, names.next().is_some(), has_handlers);
         let data = Some(Box::new(LoadedData { process: agent, after_tenure: 0 }));
         self.step(1, 0, agent, WorkerStep::Up { name: agent, application, program, data, profile })
     }
@@ -34,6 +35,22 @@ fn channels_tell_applications_apart_only_if_both_name_one() {
     let refusal = Outcome::OtherChannel("staff".into());
     assert_eq!(log.link_program(20, "/main/shop", true), refusal);
     assert_eq!(log.link_program(21, "/api/shop", false), refusal);
+}
+
+#[test]
+fn emitter_is_foreign_only_if_the_application_has_channels_and_all_of_them_differ() {
+    let mut log = Log::at(FeatureLevel::TWELFTH);
+    let foreign = |log: &Log| ["shop", "staff"].map(|it| log.state.is_foreign_channel(it));
+    log.link_program(10, "app", true);
+    assert_eq!(foreign(&log), [false, false]);
+    log.link_program(11, "app//shop/ignored", true);
+    assert_eq!(foreign(&log), [false, true]);
+    assert_eq!(log.standing_after_link(12, "app//staff/ignored", true), Standing::HasHandlers);
+    assert_eq!(foreign(&log), [false, false]);
+    log.step(1, 0, 11, GONE);
+    log.step(1, 0, 12, GONE);
+    log.link_program(13, "app", true);
+    assert_eq!(foreign(&log), [true, false], "the last channel outlasts its adapter");
 }
 
 #[test]

@@ -117,3 +117,14 @@ async fn worker_that_answers_no_ping_is_lost() {
     let _silent = RawWorker::open(&node).await;
     gauge(&node, "workers", 0).await;
 }
+
+#[tokio::test]
+async fn worker_that_has_asked_for_a_longer_timeout_outlasts_the_setting() {
+    let node = start(|config| config.gateway.worker_timeout = Duration::from_millis(200)).await;
+    let hello = json!({"version": 1, "timeout_ms": 600_000});
+    let mut patient = RawWorker::with_hello(&node, hello).await;
+    assert_eq!(patient.take("welcome").await[1]["timeout_ms"], 600_000);
+    let _silent = RawWorker::open(&node).await;
+    gauge(&node, "workers", 1).await;
+    patient.serve(&node).await;
+}

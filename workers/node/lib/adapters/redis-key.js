@@ -1,10 +1,14 @@
-// Compares the key of a Redis emitter with the key of this process's Redis adapter. Another key means another application.
+// Compares the key of a Redis emitter with the key of the application's Redis adapter. Another key means another application.
 "use strict";
 
 const { constructAdapter } = require("./subscriptions");
+const { printOnce } = require("../warnings");
 
 /** @type {() => string | undefined} */
 let adapterKey = () => undefined;
+
+/** @type {Set<string>} the keys that the nodes have refused. A job without an adapter learns the difference only from them */
+const refusedKeys = new Set();
 
 /**
  * Runs the adapter's constructor only until it has named its channel. A job must not subscribe, but needs the key too.
@@ -48,6 +52,18 @@ function noteAdapter(OldAdapter, namespace) {
  * The result can change, because an application may create its emitters before it sets its adapter.
  * @param {string} key of a Redis emitter
  */
-const isKeyOfOtherApplication = (key) => key !== (adapterKey() ?? key);
+const isKeyOfOtherApplication = (key) => key !== (adapterKey() ?? key) || refusedKeys.has(key);
 
-module.exports = { isKeyOfOtherApplication, noteAdapter };
+/** @param {string} key */
+const noteRefusedKey = (key) => void refusedKeys.add(key);
+
+/** @param {string} key */
+function warnOfOtherKey(key) {
+  printOnce(
+    "other emitter key",
+    `A Redis emitter has the key "${key}", and your Redis adapter has a different key, so the emitter publishes to Redis ` +
+      "and reaches no client of this cluster. If it is meant for these clients, give it the adapter's key",
+  );
+}
+
+module.exports = { isKeyOfOtherApplication, noteAdapter, noteRefusedKey, warnOfOtherKey };

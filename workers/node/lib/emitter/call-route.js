@@ -3,10 +3,28 @@
 
 const { runLocally } = require("./local-servers");
 const { variable } = require("../options");
-const { isKeyOfOtherApplication } = require("../adapters/redis-key");
+const { isKeyOfOtherApplication, noteRefusedKey, warnOfOtherKey } = require("../adapters/redis-key");
+const { shortened } = require("../process/program");
 const { ensureTestNode } = require("../process/test-node");
 const { PushClient, readPushOptions } = require("./push-client");
 const { PushQueue } = require("./push-queue");
+
+/** @import { Request } from "./push-queue" */
+
+/**
+ * Lets the nodes compare the emitter's key with the key of the application that they serve.
+ * @param {Request} request
+ * @param {string} key
+ * @returns {Request}
+ */
+function withKey({ publish, ...request }, key) {
+  const publishAfterRefusal = () => {
+    noteRefusedKey(key);
+    warnOfOtherKey(key);
+    publish?.();
+  };
+  return { ...request, channel: shortened(String(key).toWellFormed()), publish: publish && publishAfterRefusal };
+}
 
 class CallRoute {
   /** @type {string | undefined} the option `key` of an emitter that was written for Redis */
@@ -33,17 +51,20 @@ class CallRoute {
   }
 
   /**
-   * @param {import("./push-queue").Request} request
+   * @param {Request} request
    * @returns {Promise<any>}
    */
   add(request) {
-    if (this.redisKey && isKeyOfOtherApplication(this.redisKey))
+    if (this.redisKey && isKeyOfOtherApplication(this.redisKey)) {
+      // The application has kept the result of `to()` from a time when the difference was unknown.
+      if (request.publish) return Promise.resolve(request.publish());
       throw new Error(
         `An emitter has the key "${this.redisKey}", and your Redis adapter has a different key, but the emitter would reach this cluster's clients. ` +
           "If it is meant for another application, import it from @socket.io/redis-emitter. Otherwise, remove its key",
       );
+    }
     this.#connect();
-    if (this.#queue) return this.#queue.add(request);
+    if (this.#queue) return this.#queue.add(this.redisKey ? withKey(request, this.redisKey) : request);
     const answer = runLocally(request.name, request.body, request.key);
     return Promise.resolve(request.read?.(answer));
   }

@@ -1,7 +1,7 @@
 // Reaches clients from any process, by HTTP, with the methods of `@socket.io/redis-emitter`. It does not load `socket.io`.
 "use strict";
 
-const { encode } = require("../link/payload");
+const { decode, encode } = require("../link/payload");
 const { CallRoute } = require("./call-route");
 const { PushError } = require("./push-client");
 const { roomNames } = require("../calls/rooms");
@@ -9,7 +9,10 @@ const { isObject, narrowFilter } = require("../data/session-values");
 const { printOnce } = require("../warnings");
 
 /** @typedef {{ namespace: string, rooms?: string[], except?: string[], session?: Record<string, unknown> }} Target */
-/** @typedef {{ isVolatile?: boolean, key?: string }} Flags */
+/**
+ * `redis` is the Redis emitter's operator for the same target. It gets the calls that are for another application.
+ * @typedef {{ isVolatile?: boolean, key?: string, redis?: any }} Flags
+ */
 
 /** It travels in an HTTP header, which loses spaces at both ends. */
 const IDEMPOTENCY_KEY = /^(?! )[ -~]{1,255}(?<! )$/;
@@ -37,8 +40,8 @@ function checkRedisOptions(options) {
   if (options?.key && options.key !== "socket.io")
     printOnce(
       "emitter key",
-      "The Redis emitter's option key has no effect: this emitter reaches all clients of the cluster at FLOTILLA_PUSH_URL. " +
-        "Give each application its own cluster, or its own namespaces",
+      "The Redis emitter's option key has no effect unless the workers have a Redis adapter with a different key. " +
+        "Without one, this emitter reaches the clients of the cluster at FLOTILLA_PUSH_URL",
     );
   if (options?.parser)
     printOnce(
@@ -74,7 +77,8 @@ class BroadcastOperator {
 
   /** @param {unknown} rooms */
   to(rooms) {
-    return this.#with({ rooms: [...new Set([...(this.#target.rooms ?? []), ...names(rooms)])] });
+    const all = [...new Set([...(this.#target.rooms ?? []), ...names(rooms)])];
+    return this.#with({ rooms: all }, { redis: this.#flags.redis?.to(rooms) });
   }
 
   /** @param {unknown} rooms */
@@ -84,16 +88,18 @@ class BroadcastOperator {
 
   /** @param {unknown} rooms */
   except(rooms) {
-    return this.#with({ except: [...new Set([...(this.#target.except ?? []), ...names(rooms)])] });
+    const all = [...new Set([...(this.#target.except ?? []), ...names(rooms)])];
+    return this.#with({ except: all }, { redis: this.#flags.redis?.except(rooms) });
   }
 
   /** @param {unknown} filter */
   session(filter) {
-    return this.#with({ session: narrowFilter(this.#target.session, filter) });
+    // Redis would ignore the filter.
+    return this.#with({ session: narrowFilter(this.#target.session, filter) }, { redis: undefined });
   }
 
   get volatile() {
-    return this.#with({}, { isVolatile: true });
+    return this.#with({}, { isVolatile: true, redis: this.#flags.redis?.volatile });
   }
 
   /** @param {string} key */
@@ -132,7 +138,7 @@ class BroadcastOperator {
    * @param {boolean} counts
    */
   #emit(event, args, counts) {
-    const { isVolatile } = this.#flags;
+    const { isVolatile, redis } = this.#flags;
     if (typeof event !== "string") throw new TypeError("The name of an event must be a string");
     if (RESERVED_EVENTS.has(event)) throw new Error(`"${event}" is a reserved event name`);
     if (typeof args.at(-1) === "function")
@@ -146,7 +152,9 @@ class BroadcastOperator {
       count: counts || undefined,
     });
     const body = `${fields.slice(0, -1)},"args":${json}}`;
-    if (!counts) return this.#call("emit", body, { isVolatile });
+    // The application may change `args` before the node responds.
+    const publish = redis && (() => redis.emit(event, ...decode(JSON.parse(json), attachments)));
+    if (!counts) return this.#call("emit", body, { isVolatile, publish });
     return this.#call("emit", body, { isVolatile, isAlone: true, read: ({ recipients }) => recipients ?? null });
   }
 
@@ -172,16 +180,16 @@ class BroadcastOperator {
 
   /** @param {unknown} rooms */
   socketsJoin(rooms) {
-    return this.#change("join", { rooms: names(rooms) });
+    return this.#change("join", { rooms: names(rooms) }, (redis) => redis.socketsJoin(rooms));
   }
 
   /** @param {unknown} rooms */
   socketsLeave(rooms) {
-    return this.#change("leave", { rooms: names(rooms) });
+    return this.#change("leave", { rooms: names(rooms) }, (redis) => redis.socketsLeave(rooms));
   }
 
   disconnectSockets(close = false) {
-    return this.#change("disconnect", { close: Boolean(close) });
+    return this.#change("disconnect", { close: Boolean(close) }, (redis) => redis.disconnectSockets(close));
   }
 
   reconnectSockets() {
@@ -191,9 +199,12 @@ class BroadcastOperator {
   /**
    * @param {string} name
    * @param {object} fields
+   * @param {(redis: any) => void} [inRedis] the same change with the Redis emitter
    */
-  #change(name, fields) {
-    return this.#call(name, JSON.stringify({ to: this.#to(), ...fields }));
+  #change(name, fields, inRedis) {
+    const { redis } = this.#flags;
+    const publish = redis && inRedis && (() => inRedis(redis));
+    return this.#call(name, JSON.stringify({ to: this.#to(), ...fields }), { publish });
   }
 
   /**
@@ -218,14 +229,15 @@ class Emitter extends BroadcastOperator {
   /**
    * @param {any} [options] or the Redis client of the Redis emitter, which is ignored with its options
    * @param {{ key?: string }} [redisOptions]
+   * @param {unknown} [redis] the Redis emitter that this one replaces
    */
-  constructor(options = {}, redisOptions, namespace = "/") {
+  constructor(options = {}, redisOptions, namespace = "/", redis) {
     const isRedis = typeof options?.publish === "function";
     if (!isRedis && !isObject(options))
       throw new TypeError('Emitter takes no argument, or options such as { url: "http://10.0.0.1:7001", key: "…" }');
     const route = options instanceof CallRoute ? options : new CallRoute(isRedis ? {} : options);
     const nsp = namespaceName(namespace);
-    super(route, { namespace: nsp });
+    super(route, { namespace: nsp }, { redis });
     this.#route = route;
     this.nsp = nsp;
     if (isRedis || redisOptions) checkRedisOptions(redisOptions);

@@ -146,13 +146,15 @@ class PushClient {
    * @param {string} body
    * @param {string | undefined} key without an idempotency key, a change is repeated only if it has not happened
    * @param {number} calledAt by `performance.now()`. Calls that have waited through an outage share its timeout
+   * @param {string} [channel] the nodes refuse the call if their application has another Redis key
    * @returns {Promise<PushError | Answer>}
    */
-  async post(name, body, key, calledAt) {
+  async post(name, body, key, calledAt, channel) {
     const headers = {
       ...(this.#options.key && { authorization: `Bearer ${this.#options.key}` }),
       "content-type": "application/json",
       ...(key && { "idempotency-key": key }),
+      ...(channel && { "flotilla-channel": encodeURIComponent(channel) }),
     };
     let mayHaveHappened = false;
     for (let attempt = 1; ; attempt++) {

@@ -14,6 +14,8 @@ const { performance } = require("../timers");
  * @property {string} body
  * @property {boolean} [isVolatile]
  * @property {string} [key] the caller's idempotency key
+ * @property {string} [channel] the key of an emitter that was written for Redis
+ * @property {() => void} [publish] sends the call through Redis, if the nodes serve an application with another key
  * @property {(answer: Answer) => unknown} [read] computes the call's result from the node's answer
  * @property {boolean} [isAlone] set for a call that a batch cannot contain
  * @property {{ key?: string }} [inFlight] set while an HTTP request carries the call, with that request's key
@@ -167,8 +169,8 @@ class PushQueue {
     const calls = options ? this.#callsThatMatter().filter(({ inFlight }) => !inFlight || inFlight.key) : [];
     return {
       options: options ?? {},
-      calls: calls.map(({ name, namespace, body, isVolatile, key, isAlone, inFlight }) => {
-        return { name, namespace, body, isVolatile, key, isAlone, inFlight };
+      calls: calls.map(({ name, namespace, body, isVolatile, key, channel, isAlone, inFlight }) => {
+        return { name, namespace, body, isVolatile, key, channel, isAlone, inFlight };
       }),
     };
   }
@@ -218,9 +220,11 @@ class PushQueue {
       : [last.name, last.body];
     const inFlight = last.inFlight ?? { key: last.key ?? (isKeyed ? randomUUID() : undefined) };
     for (const call of calls) call.inFlight = inFlight;
-    const result = await this.#client.post(name, body, inFlight.key, last.calledAt);
+    const result = await this.#client.post(name, body, inFlight.key, last.calledAt, last.channel);
     for (const call of calls) call.inFlight = undefined;
     const error = result instanceof PushError ? result : undefined;
+    // The waiting calls have the same key, and must not be overtaken by later calls that go straight to Redis.
+    if (error?.code === "OtherChannel") return this.#publish([...calls, ...this.#waiting.splice(0)], error);
     // Every node refuses a bad request, so an earlier attempt without an answer has not happened either.
     if (error && (error.happened === "no" || error.status === 400)) {
       if (isBatch && !isKeyed && error.code === "NotReplicated") {
@@ -235,6 +239,24 @@ class PushQueue {
       }
     }
     this.#finish(calls, result);
+  }
+
+  /**
+   * @param {Call[]} calls
+   * @param {PushError} refusal the outcome of the calls that Redis does not take
+   */
+  #publish(calls, refusal) {
+    const failed = [];
+    for (const call of calls) {
+      try {
+        if (!call.publish) throw refusal;
+        call.publish();
+        this.#finish([call], {});
+      } catch {
+        failed.push(call);
+      }
+    }
+    this.#finish(failed, refusal);
   }
 
   /** @param {Call[]} calls */

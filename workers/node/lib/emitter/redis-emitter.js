@@ -1,12 +1,12 @@
 // Under `register`, sends the calls of `@socket.io/redis-emitter` to the cluster, because workers may no longer read Redis.
 "use strict";
 
+const { CallRoute } = require("./call-route");
 const { Emitter: ClusterEmitter, checkRedisOptions } = require("./emitter");
 const { hasLeftRedis } = require("../adapters/old-senders");
 const { variable } = require("../options");
-const { isKeyOfOtherApplication } = require("../adapters/redis-key");
+const { isKeyOfOtherApplication, warnOfOtherKey } = require("../adapters/redis-key");
 const { ensureTestNode } = require("../process/test-node");
-const { printOnce } = require("../warnings");
 
 const NO_PUSH_URL =
   "Under register, @socket.io/redis-emitter sends to the cluster. Set FLOTILLA_PUSH_URL to the push.address of one or more nodes, " +
@@ -24,8 +24,8 @@ const METHODS = /** @type {const} */ ([
   "to",
 ]);
 
-/** @type {ClusterEmitter | undefined} Applications create an emitter for each call, and expect one order. */
-let sharedEmitter;
+/** @type {Map<string, CallRoute>} by key. Applications create an emitter for each call, and expect one order. */
+const routes = new Map();
 
 /** @type {string | undefined} the option `key` of the first emitter that sends to the cluster */
 let firstKey;
@@ -41,19 +41,10 @@ function checkKey(key) {
 }
 
 /** @param {string} key */
-function warnOfOtherKey(key) {
-  printOnce(
-    "other emitter key",
-    `A Redis emitter has the key "${key}", and your Redis adapter has a different key, so the emitter publishes to Redis ` +
-      "and reaches no client of this cluster. If it is meant for these clients, give it the adapter's key",
-  );
-}
-
-/** @param {string} namespace */
-function clusterEmitterOf(namespace) {
+function routeOf(key) {
   if (!variable("FLOTILLA_PUSH_URL")) throw new Error(NO_PUSH_URL);
-  sharedEmitter ??= new ClusterEmitter();
-  return sharedEmitter.of(namespace);
+  checkKey(key);
+  return routes.getOrInsertComputed(key, () => Object.assign(new CallRoute({}), { redisKey: key }));
 }
 
 /**
@@ -77,8 +68,8 @@ function replacementOf(RedisEmitter) {
       this.#key = options?.key || "socket.io";
       ensureTestNode();
       if (!hasLeftRedis() || isKeyOfOtherApplication(this.#key)) return;
-      this.#clusterEmitter = clusterEmitterOf(namespace);
-      checkKey(this.#key);
+      const redis = new RedisEmitter(client, options, namespace);
+      this.#clusterEmitter = new ClusterEmitter(routeOf(this.#key), undefined, namespace, redis);
     }
 
     /** @returns {any} nothing if Redis must carry the next call */

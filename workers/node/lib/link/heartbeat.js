@@ -82,8 +82,8 @@ class Heartbeat {
     this.#noteBlock();
     if (performance.now() - this.#blockEndedAt > RECENT_MS) return undefined;
     return (
-      `this worker was blocked for ${seconds(this.#blockMs)} s, and gateway.worker_timeout is ${seconds(this.#timeoutMs)} s. ` +
-      "Move long synchronous work to another thread or process, or raise that setting"
+      `this worker was blocked for ${seconds(this.#blockMs)} s, and the node waits for ${seconds(this.#timeoutMs)} s. ` +
+      "Move long synchronous work to another thread or process, or raise the option pingTimeout or the setting gateway.worker_timeout"
     );
   }
 }

@@ -15,7 +15,6 @@ const { warnOfIgnored } = require("../warnings");
  * @property {boolean} [isBinding] whether the application cannot run with the node's value, even if the user wrote it
  */
 
-const WORKER_TIMEOUT = "gateway.worker_timeout";
 const DEFAULT_PING_INTERVAL_MS = 25_000;
 const DEFAULT_PING_TIMEOUT_MS = 20_000;
 const DEFAULT_RECOVERY_MS = 120_000;
@@ -103,16 +102,20 @@ function findDifferences(options, namespaces, settings) {
   if (typeof addTrailingSlash === "boolean")
     compare("addTrailingSlash", "engine.add_trailing_slash", addTrailingSlash, true);
   if (parser) compare("parser", "socketio.parser", parserName(parser), "default");
-  // Applications raise `pingTimeout` for handlers that block. Those now delay the worker's pongs, and not the client's.
-  const pingTimeout = Number(options.pingTimeout);
-  if (pingTimeout > DEFAULT_PING_TIMEOUT_MS && pingTimeout > settings[WORKER_TIMEOUT]) {
-    const interval = duration(options.pingInterval, DAY_MS) ?? DEFAULT_PING_INTERVAL_MS;
-    const wanted = duration(interval + pingTimeout, DAY_MS);
-    compare("pingTimeout", WORKER_TIMEOUT, wanted === settings[WORKER_TIMEOUT] ? wanted : `${wanted}ms`, undefined);
-  }
   for (const key of recovery ? recoveryKeys(namespaces, settings) : [])
     differences.push(...recoveryDifferences(recovery, key, settings[key]));
   return differences;
+}
+
+/**
+ * Applications raise `pingTimeout` for handlers that block. Those now delay the worker's pongs, and not the client's.
+ * @param {Table} options of Socket.IO
+ * @returns {number | undefined} how long the clients wait for a ping, in milliseconds, if the application has raised that
+ */
+function wantedTimeout({ pingInterval, pingTimeout }) {
+  const timeout = duration(pingTimeout, DAY_MS) ?? DEFAULT_PING_TIMEOUT_MS;
+  if (timeout <= DEFAULT_PING_TIMEOUT_MS) return undefined;
+  return timeout + (duration(pingInterval, DAY_MS) ?? DEFAULT_PING_INTERVAL_MS);
 }
 
 /**
@@ -144,4 +147,4 @@ function warnOfIgnoredOptions(options) {
     if (options[option] && !isWsServer(options[option])) warnOfIgnored(`The option ${option}`, fix);
 }
 
-module.exports = { WORKER_TIMEOUT, blockOf, findDifferences, hasRecovery, warnOfIgnoredOptions };
+module.exports = { blockOf, findDifferences, hasRecovery, wantedTimeout, warnOfIgnoredOptions };

@@ -106,4 +106,4 @@ function handlersOf({ server, engine }) {
   return [...handlers, ...engine.middlewares, engine.opts.allowRequest].filter(Boolean);
 }
 
-module.exports = { channelOf, handlersOf, packageName, programName };
+module.exports = { channelOf, handlersOf, packageName, programName, shortened };

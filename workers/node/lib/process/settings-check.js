@@ -1,13 +1,13 @@
 // Decides what follows if the application's path, parser or recovery differs from the nodes' settings: an exit, a warning, or new settings.
 "use strict";
 
-const { WORKER_TIMEOUT, blockOf, findDifferences, warnOfIgnoredOptions } = require("./node-settings");
+const { blockOf, findDifferences, warnOfIgnoredOptions } = require("./node-settings");
 const { performance } = require("../timers");
 const { printNotice, printWarning, warn, warnOnce } = require("../warnings");
 
 /** @import { Difference, Table } from "./node-settings" */
 /**
- * @typedef {{ path: string, timeout_ms: number, settings: Table }} NodeSettings
+ * @typedef {{ path: string, settings: Table }} NodeSettings
  * @typedef {NodeSettings & { written: string[], trial: boolean }} Offer the frame `settings`
  */
 
@@ -22,11 +22,7 @@ const optionsOf = (differences) => [...new Set(differences.map(({ option }) => o
  * @param {NodeSettings} node
  * @returns {Table}
  */
-const settingsOf = ({ path, timeout_ms, settings }) => ({
-  [WORKER_TIMEOUT]: timeout_ms,
-  ...settings,
-  "engine.path": path.replace(/\/$/, ""),
-});
+const settingsOf = ({ path, settings }) => ({ ...settings, "engine.path": path.replace(/\/$/, "") });
 
 class SettingsCheck {
   /** Whether no node has welcomed this worker yet. Only then can a difference end it. */
@@ -62,7 +58,7 @@ class SettingsCheck {
     const differences = this.#differences(settingsOf(offer)).filter(
       ({ key, isBinding }) => isBinding || !this.#written.has(key),
     );
-    const essential = differences.filter(({ key, isRemark }) => !isRemark && key !== WORKER_TIMEOUT);
+    const essential = differences.filter(({ isRemark }) => !isRemark);
     // `flotilla try` restarts its nodes with the block, but never replaces a setting that the user has written.
     if (offer.trial && !essential.some(({ key }) => this.#written.has(key))) {
       this.#restartEndsAt ||= performance.now() + RESTART_MS;
@@ -92,9 +88,7 @@ class SettingsCheck {
     const block = blockOf(this.#unwritten(settings));
     if (block === "" || block === this.#reportedBlock) return;
     this.#reportedBlock = block;
-    // `flotilla dev` and `flotilla try` name the timeout of production. Their own is longer.
-    const inForce = { ...settings, [WORKER_TIMEOUT]: welcome.timeout_ms };
-    const differsNow = this.#unwritten(inForce, { withDynamic: false }).length > 0;
+    const differsNow = this.#unwritten(settings, { withDynamic: false }).length > 0;
     const message = `Options of Socket.IO differ from the settings of the node at ${host}. ${PASTE}:\n\n${block}\n`;
     if (differsNow) warn(message);
     else if (this.#isTrial) printNotice(`in production, the nodes also need this setting:\n\n${block}\n`);

@@ -13,7 +13,7 @@ const { answerDataQuestion } = require("../calls/large-data");
 const { Cause, Origin, Phase, end } = require("./life-cycle");
 const { Link } = require("../link/link");
 const { findArrival } = require("../link/move");
-const { hasRecovery } = require("../process/node-settings");
+const { hasRecovery, wantedTimeout } = require("../process/node-settings");
 const { parserLimits } = require("../process/parsers");
 const { isInTests } = require("../process/test-node");
 const { PAST_ADAPTER_EVENT, PROBE_EVENT } = require("../calls/server-events");
@@ -203,13 +203,15 @@ class Dispatcher {
       name,
       application,
       program,
-      channel: worker.options.ignoresChannel ? undefined : worker.channel,
+      channel: worker.channel,
+      ignores_channel: worker.options.ignoresChannel || undefined,
       lacks_handlers: this.lacksHandlers,
       allow_request: true,
       answers_requests: true,
       ...abilities,
       namespaces,
       parser_limits: parserLimits(worker.givenOptions.parser),
+      timeout_ms: wantedTimeout(worker.givenOptions),
       calls: worker.outbound.nextHello(),
       age_ms: worker.takeover.age,
     };

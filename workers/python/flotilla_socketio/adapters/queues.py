@@ -3,14 +3,14 @@
 import functools
 import inspect
 import uuid
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import socketio  # type: ignore[import-untyped]
 from socketio.async_pubsub_manager import AsyncPubSubManager  # type: ignore[import-untyped]
 
-from flotilla_worker import AsyncEmitter, ConfigurationError, Emitter
-from flotilla_worker.emitter.batch import Batch
+from flotilla_worker import AsyncEmitter, ConfigurationError, Emitter, PushError
+from flotilla_worker.emitter.batch import Batch, is_collecting
 
 from ..process import process
 from ..settings import has_cluster, has_push, keeps_adapter, log
@@ -32,6 +32,9 @@ FILTER_ON_QUEUE = (
     "flotilla_socketio.Emitter to reach the clients of the cluster"
 )
 
+# The channels that the nodes have refused. A job without a server learns the difference only from them.
+refused_channels = set[str]()
+
 
 @functools.cache
 def warn_of_member(name: str) -> None:
@@ -46,7 +49,34 @@ def has_other_channel(manager: Any) -> bool:
     """Whether the manager publishes to another application. The process's own server can be created after it."""
     given = (server._given_manager for server in process.servers)
     own = [it.channel for it in given if hasattr(it, "channel") and not getattr(it, "write_only", False)]
-    return bool(own) and manager.channel not in own
+    channel = getattr(manager, "channel", None)
+    return channel in refused_channels or (bool(own) and channel not in own)
+
+
+def note_refusal(manager: Any, error: PushError) -> None:
+    """Raises `error` unless the manager's queue can take the call, because the cluster serves another application."""
+    if error.code != "OtherChannel" or manager is None or is_collecting():
+        raise error
+    refused_channels.add(manager.channel)
+
+
+def retrying_on_queue(manager: Any, call: Callable[[], Any]) -> object:
+    """Repeats `call` if the nodes refuse the manager's channel. `call` must choose its route each time."""
+
+    async def finish(result: Awaitable[object]) -> object:
+        try:
+            return await result
+        except PushError as error:
+            note_refusal(manager, error)
+        return await call()
+
+    try:
+        result = call()
+    except PushError as error:
+        note_refusal(manager, error)
+    else:
+        return finish(result) if inspect.iscoroutine(result) else result
+    return call()
 
 
 def check_no_filter(manager: Any, options: dict[str, object]) -> None:
@@ -82,12 +112,15 @@ class ManagerMembers:
             # A write-only manager is its own emitter, so its method is read before it is replaced.
             emitter_method = getattr(emitter, CALLS[name])
 
-            def call(*args: object, **options: object) -> Any:
+            def attempt(*args: object, **options: object) -> Any:
                 if has_other_channel(self):
                     check_no_filter(self, options)
                     return getattr(self._original, name)(*args, **options)
                 route = emitter if emitter is manager else choose_route(self, emitter, options)
                 return (emitter_method if route is emitter else getattr(route, CALLS[name]))(*args, **options)
+
+            def call(*args: object, **options: object) -> Any:
+                return retrying_on_queue(self, functools.partial(attempt, *args, **options))
 
             async def call_async(*args: object, **options: object) -> object:
                 return await call(*args, **options)
@@ -155,14 +188,19 @@ def has_no_readers(manager: Any) -> bool:
 
 
 def stand_in(original: type) -> type:
-    def new_emitter(json: object) -> WriteOnlyQueue | AsyncWriteOnlyQueue:
-        return (AsyncWriteOnlyQueue if original.__name__.startswith("Async") else WriteOnlyQueue)("redis://", json=json)
+    default_channel = inspect.signature(original).parameters["channel"].default
+
+    def new_emitter(channel: str | None, json: object) -> WriteOnlyQueue | AsyncWriteOnlyQueue:
+        kind = AsyncWriteOnlyQueue if original.__name__.startswith("Async") else WriteOnlyQueue
+        return kind("redis://", channel, json=json)
 
     def create(cls: type, *args: Any, **options: Any) -> object:
         is_write_only = options.get("write_only", args[2] if len(args) > 2 else False)
         if cls.__bases__ != (original,) or not replaces_queues() or not (is_write_only or has_cluster()):
             return object.__new__(cls)
-        emitter = new_emitter(options.get("json"))
+        emitter = new_emitter(
+            options.get("channel", args[1] if len(args) > 1 else default_channel), options.get("json")
+        )
         manager = emitter if is_write_only else UnusedQueue()
         manager._take_options(original, args, options)
         manager._route_calls(emitter)
@@ -171,14 +209,19 @@ def stand_in(original: type) -> type:
     def redirected(name: str) -> Callable[..., object]:
         """A subclass keeps its own methods, and reaches the emitter through the inherited ones."""
 
-        @functools.wraps(getattr(original, name))
-        def call(manager: Any, *args: Any, **options: Any) -> object:
+        def attempt(manager: Any, *args: Any, **options: Any) -> object:
             if not has_no_readers(manager):
                 check_no_filter(manager, options)
                 return getattr(super(replacement, manager), name)(*args, **options)
             if "_flotilla_emitter" not in vars(manager):
-                manager._flotilla_emitter = new_emitter(getattr(manager, "json", None))
+                manager._flotilla_emitter = new_emitter(
+                    getattr(manager, "channel", None), getattr(manager, "json", None)
+                )
             return getattr(choose_route(manager, manager._flotilla_emitter, options), CALLS[name])(*args, **options)
+
+        @functools.wraps(getattr(original, name))
+        def call(manager: Any, *args: Any, **options: Any) -> object:
+            return retrying_on_queue(manager, functools.partial(attempt, manager, *args, **options))
 
         return call
 

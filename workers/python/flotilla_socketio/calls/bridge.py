@@ -18,7 +18,7 @@ from flotilla_worker.link.link_core import Node
 from flotilla_worker.link.link_reports import LinkReports
 from flotilla_worker.link.outbox import Outbox
 from flotilla_worker.link.payload import DIRECT, Payload, emit_frame, encode_frame, room_name, room_names
-from flotilla_worker.process.program import channel_name, program_name
+from flotilla_worker.process.program import channel_name, ignores_channel, program_name
 from flotilla_worker.settings import ConfigurationError, Nodes, mutes_standby
 from flotilla_worker.sockets.dropped_effects import drops_effects
 from flotilla_worker.sockets.life import CONNECTING, GONE, LOST, SERVED, Cause, Life, Phase, ending_socket, fate
@@ -36,7 +36,7 @@ from ..handshakes.replay import Replay
 from ..process import trial
 from ..process.parser_limits import parser_limits
 from ..process.serializers import check_serializer, decode_arguments, encode_arguments
-from ..process.settings_check import SettingsCheck
+from ..process.settings_check import SettingsCheck, wanted_timeout_ms
 from ..settings import keeps_adapter, log, reconnects_at_handover, session_keys, skips_middleware
 from ..sockets.contexts import inherit, running_context
 from ..sockets.dispatcher import Dispatcher, Job, close_room_frame
@@ -159,6 +159,8 @@ class Bridge:
         """Called before the first link. Raises `ConfigurationError`."""
         check_serializer(self.server.packet_class)
         self.nodes.extras["channel"] = channel_name(self.server._given_manager)
+        self.nodes.extras["ignores_channel"] = ignores_channel()
+        self.nodes.extras["timeout_ms"] = wanted_timeout_ms(self.server.eio)
         limits = parser_limits(self.server.packet_class)
         self.nodes.extras["parser_limits"] = self.nodes.packet_limits.of_parser = limits
         if self.kept:

@@ -11,10 +11,10 @@ from ..options import ENGINE_DEFAULTS, Options
 from ..settings import log
 from .serializers import msgpack_base
 
-PATH, PARSER, WORKER_TIMEOUT = "engine.path", "socketio.parser", "gateway.worker_timeout"
+PATH, PARSER = "engine.path", "socketio.parser"
 DEFAULT_PATH = "/socket.io"
 DEFAULT_PARSER = "default"
-# The longest time that a setting takes.
+# The longest timeout that a node grants.
 MAX_SECONDS = 24 * 60 * 60
 REFUSAL = (
     "The path or the serializer of this Socket.IO server needs other settings on the nodes. Add this to the settings "
@@ -44,17 +44,13 @@ def path_setting(paths: list[str], node_path: str) -> list[Setting]:
     return [Setting(PATH, in_url(paths[0]).rstrip("/"))]
 
 
-def worker_timeout(eio: Any, node: dict[str, Any]) -> list[Setting]:
-    """Has one item if the node gives a blocked worker up sooner than the server's clients would.
+def wanted_timeout_ms(eio: Any) -> int:
+    """How long the server's clients wait for a ping, or 0 unless the application has raised `ping_timeout`.
 
-    Applications raise `ping_timeout` for handlers that block, and for breakpoints.
+    Applications raise it for handlers that block, and for breakpoints.
     """
-    seconds = min(eio.ping_timeout + eio.ping_interval, MAX_SECONDS)
-    # A node for development names the value that its settings would have in production.
-    actual = node["settings"].get(WORKER_TIMEOUT, node["timeout_ms"])
-    if eio.ping_timeout > ENGINE_DEFAULTS["ping_timeout"] and 1000 * min(eio.ping_timeout, seconds) > actual:
-        return [Setting(WORKER_TIMEOUT, f"{round(1000 * seconds)}ms")]
-    return []
+    is_raised = eio.ping_timeout > ENGINE_DEFAULTS["ping_timeout"]
+    return round(1000 * min(eio.ping_timeout + eio.ping_interval, MAX_SECONDS)) if is_raised else 0
 
 
 class SettingsCheck:
@@ -74,7 +70,7 @@ class SettingsCheck:
         missing = self._missing(offer)
         # A trial can change only the settings that the user has not chosen.
         if any(not offer["trial"] or setting.key in self.written for setting in missing):
-            raise ConfigurationError(REFUSAL % block_of(missing + worker_timeout(self._server.eio, offer)))
+            raise ConfigurationError(REFUSAL % block_of(missing))
         if PATH in self.written and path_setting(self.paths, offer["path"]):
             log.info("the nodes' setting engine.path replaces the path of this server")
         if not offer["trial"]:
@@ -85,7 +81,7 @@ class SettingsCheck:
 
     def report(self, welcome: dict[str, Any]) -> None:
         """Warns of the differences that remain."""
-        block = block_of(self._missing(welcome) + worker_timeout(self._server.eio, welcome))
+        block = block_of(self._missing(welcome))
         if not block or block == self._reported_block:
             return
         self._reported_block = block

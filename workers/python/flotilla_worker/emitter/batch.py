@@ -87,6 +87,11 @@ _batch = ContextVar[Batch | None]("flotilla_batch", default=None)
 _is_on_loop = ContextVar("flotilla_is_on_loop", default=False)
 
 
+def is_collecting() -> bool:
+    """Whether a `PushError` in this thread or task can belong to earlier calls."""
+    return _batch.get() is not None
+
+
 def post_all(calls: list[Call]) -> tuple[int, PushError | None]:
     """Returns the number of failed calls, and the cause. Only a call that the nodes refuse does not stop the others."""
     parts = [list(part) for _, part in itertools.groupby(calls, lambda call: call.client)][::-1]

@@ -13,6 +13,7 @@ from ..calls.members import RoomMember, member_rooms
 from ..data.session import Filter, checked_filter
 from ..link.codec import arguments, encode
 from ..link.payload import room_name, room_names, target_rooms, to_json
+from ..process.program import shortened
 from .batch import Batch, Call, send_alone, send_or_collect, without_blocking
 from .local import LocalClient, local_client
 from .push import PushClient
@@ -46,8 +47,9 @@ class Emitter:
     """Each call returns when the cluster has committed it, or raises `PushError`.
 
     `url` has the `push.address` of nodes, with commas between them. Defaults: FLOTILLA_PUSH_URL and FLOTILLA_PUSH_KEY.
-    The address of a message queue counts as no `url`, and its other arguments are ignored. `json` is a module
-    with `dumps`. `timeout` limits the seconds for all attempts of one call.
+    The address of a message queue counts as no `url`, and its options are ignored. With a `channel`, the nodes refuse
+    each call if their application has a different one. `json` is a module with `dumps`. `timeout` limits the seconds
+    for all attempts of one call.
 
     Without any URL, calls reach the process's own server while it listens, and otherwise raise `ConfigurationError`.
     For 5 minutes, the same call with the same `idempotency_key` takes effect only once.
@@ -70,7 +72,7 @@ class Emitter:
         self.json = json
         is_queue = isinstance(url, str) and url.startswith(QUEUES)
         self._url = None if is_queue else url
-        self._push_client = functools.cache(lambda: PushClient(self._url, key, timeout))
+        self._push_client = functools.cache(lambda: PushClient(self._url, key, timeout, shortened(channel or "")))
         self._has_cluster = False
         # Flask-SocketIO also creates a write-only manager for a server that gets its application later.
         if not is_queue:

@@ -10,7 +10,7 @@ import threading
 import time
 import uuid
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 from ..settings import ConfigurationError, log
 
@@ -63,7 +63,7 @@ class Idle(NamedTuple):
 class PushClient:
     """Safe for threads, and across a fork."""
 
-    def __init__(self, url: str | None, key: str | None, timeout: float) -> None:
+    def __init__(self, url: str | None, key: str | None, timeout: float, channel: str = "") -> None:
         self._nodes = [Node.parse(part) for part in (url or os.environ.get("FLOTILLA_PUSH_URL", "")).split(",")]
         key = (key or os.environ.get("FLOTILLA_PUSH_KEY", "")).strip()
         if not (key.isascii() and key.isprintable()):
@@ -71,6 +71,8 @@ class PushClient:
         if not 0 < timeout <= MAX_TIMEOUT:
             raise ValueError(f"timeout must be more than 0 and at most {MAX_TIMEOUT} seconds")
         self._headers = {"Content-Type": "application/json"} | ({"Authorization": f"Bearer {key}"} if key else {})
+        if channel:
+            self._headers["Flotilla-Channel"] = quote(channel)
         self._timeout = timeout
         self._turn = random.randrange(len(self._nodes))
         self._idle: list[Idle] = []

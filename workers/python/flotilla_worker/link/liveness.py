@@ -15,8 +15,8 @@ LEASE_SETTLE = 0.005
 # Seconds that a silent node still gets after another node has responded. A pause of all nodes must not end the link.
 LAST_CHANCE = 1
 BLOCKED = (
-    "this worker was blocked for %.0f s, and gateway.worker_timeout is %g s. Move long synchronous work to another "
-    "thread or process, or raise that setting"
+    "this worker was blocked for %.0f s, and the node waits for %g s. Move long synchronous work to another "
+    "thread or process, or raise the option ping_timeout or the setting gateway.worker_timeout"
 )
 
 

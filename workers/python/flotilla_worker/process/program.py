@@ -25,10 +25,14 @@ def program_name() -> str:
 
 
 def channel_name(manager: object) -> str:
-    """The channel of a message queue. Empty if it has none, or the user has said which workers belong together."""
-    is_named = "FLOTILLA_PROGRAM" in os.environ or os.environ.get("FLOTILLA_APPLICATION")
+    """The channel of a message queue. Empty if it has none."""
     channel = getattr(manager, "channel", None)
-    return shortened(channel) if isinstance(channel, str) and not is_named else ""
+    return shortened(channel) if isinstance(channel, str) else ""
+
+
+def ignores_channel() -> bool:
+    """Whether the user has said which workers belong together, so that their channels may differ."""
+    return "FLOTILLA_PROGRAM" in os.environ or bool(os.environ.get("FLOTILLA_APPLICATION"))
 
 
 def shortened(name: str) -> str:

@@ -89,6 +89,10 @@ impl Link {
         self.gateway.config.placement.as_ref().filter(|_| !self.hello.only_emits)
     }
 
+    pub(super) fn pings_until_lost(&self) -> u32 {
+        self.gateway.config.pings_until_lost(&self.hello)
+    }
+
     pub(super) fn tell_own_router(&self, command: WorkerCommand) {
         self.gateway.route(|router, facts| router.handle_command(self.worker, command, facts));
     }

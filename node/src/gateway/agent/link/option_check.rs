@@ -16,7 +16,7 @@ pub(crate) async fn check(
     hello: &Hello,
     stream: &mut WorkerStream,
 ) -> Result<(), StreamEnd> {
-    let options = timeout(gateway.config.worker_timeout, ask(gateway, stream));
+    let options = timeout(gateway.config.link_timeout(hello), ask(gateway, hello, stream));
     let options = tokio::select! {
         options = options => options.map_err(|_elapsed| StreamEnd::Silent)??,
         () = gateway.stopping.cancelled() => return Err(StreamEnd::OutOfService),
@@ -36,11 +36,15 @@ pub(crate) async fn check(
 }
 
 /// Returns the options as a block of settings. Only a trial gets any.
-async fn ask(gateway: &Gateway, stream: &mut WorkerStream) -> Result<String, StreamEnd> {
+async fn ask(
+    gateway: &Gateway,
+    hello: &Hello,
+    stream: &mut WorkerStream,
+) -> Result<String, StreamEnd> {
     let Gateway { config, node, .. } = gateway;
     let content = json!({
         "path": node.client_path,
-        "timeout_ms": config.worker_timeout.as_millis() as u64,
+        "timeout_ms": config.link_timeout(hello).as_millis() as u64,
         "settings": node.settings,
         "written": node.written_settings,
         "trial": node.trial.is_some(),

@@ -242,7 +242,8 @@ fn would_only_emit(link: &Link) -> bool {
 
 fn step_up(link: &Link) -> WorkerStep {
     let hello = &link.hello;
-    let profile = Profile::unless_plain(hello.channel.as_str().into(), !hello.lacks_handlers);
+    let channel = hello.channel.as_str().into();
+    let profile = Profile::unless_plain(channel, hello.ignores_channel, !hello.lacks_handlers);
     WorkerStep::Up {
         name: link.holder_name(),
         application: hello.application.as_str().into(),

@@ -58,11 +58,11 @@ impl Gateway {
         }
         let listed = ListedArrival { gateway: self, id };
         self.wait_for_workers_until(Instant::now() + TICK * ANSWER_TICKS);
-        let mut welcome = self.welcome(ticket.agent);
+        let mut welcome = self.welcome(ticket.agent, hello);
         let token = ArrivalToken { node: self.io.cluster().raft().node_id(), id };
         welcome["arrival"] = token.to_string().into();
         let welcome = Frames::one("welcome", format_args!("{welcome}"));
-        let state = self.await_state(ticket.agent, welcome, stream, state).await;
+        let state = self.await_state(ticket.agent, hello, welcome, stream, state).await;
         let state = serde_json::from_slice(&state?).map_err(|_| StreamEnd::MoveFailed)?;
         Ok((state, listed))
     }
@@ -70,6 +70,7 @@ impl Gateway {
     async fn await_state(
         &self,
         agent: u64,
+        hello: &Hello,
         mut welcome: Frames,
         stream: &mut WorkerStream,
         mut state: oneshot::Receiver<Vec<u8>>,
@@ -85,7 +86,7 @@ impl Gateway {
                 state = &mut state => return state.map_err(|_| StreamEnd::MoveFailed),
                 end = ended => return Err(end),
                 _ = pings.tick() => {
-                    stream.ping(!stream.has_unread_message(), self.config.pings_until_lost())?;
+                    stream.ping(!stream.has_unread_message(), self.config.pings_until_lost(hello))?;
                     if self.channel_of(agent).is_none() {
                         return Err(StreamEnd::MoveFailed);
                     }

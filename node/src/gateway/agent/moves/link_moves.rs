@@ -96,7 +96,7 @@ impl WorkerAgent {
                         self.link.gateway.wait_for_busy_workers();
                     }
                 }
-                _ = pings.tick() => stream.ping(true, self.link.gateway.config.pings_until_lost())?,
+                _ = pings.tick() => stream.ping(true, self.link.pings_until_lost())?,
             }
         }
     }

@@ -144,6 +144,7 @@ pub(super) fn change_to_wire(change: &Change) -> proto::Change {
                             .as_ref()
                             .map(|it| text_to_wire(&it.channel))
                             .unwrap_or_default(),
+                        ignores_channel: profile.as_ref().is_some_and(|it| it.ignores_channel),
                         lacks_handlers: profile.as_ref().is_some_and(|it| !it.has_handlers),
                         process: data.as_ref().map(|data| data.process),
                         after_tenure: data.as_ref().map_or(0, |data| data.after_tenure),
@@ -417,7 +418,11 @@ fn worker_from_wire(worker: proto::WorkerChange) -> Result<Change, WireError> {
             name: up.name,
             application: text(up.application)?,
             program: text(up.program)?,
-            profile: Profile::unless_plain(text(up.channel)?, !up.lacks_handlers),
+            profile: Profile::unless_plain(
+                text(up.channel)?,
+                up.ignores_channel,
+                !up.lacks_handlers,
+            ),
             data: up
                 .process
                 .map(|process| Box::new(LoadedData { process, after_tenure: up.after_tenure })),
@@ -620,7 +625,7 @@ pub(super) mod tests {
                 name: u64::MAX,
                 application: "chat".into(),
                 program: "app.js".into(),
-                profile: Profile::unless_plain("staff".into(), false),
+                profile: Profile::unless_plain("staff".into(), true, false),
                 data: Some(Box::new(LoadedData { process: u64::MAX, after_tenure: u64::MAX })),
             }),
             worker(WorkerStep::Draining),

@@ -86,9 +86,9 @@ fn variable_bytes(change: &Change) -> usize {
                 + merge.edit.remove.iter().map(|key| field(key.len())).sum::<usize>()
         }
         Change::Worker { step: WorkerStep::Up { application, program, profile, .. }, .. } => {
-            // `process`, `after_tenure` and `lacks_handlers` take up to 22 bytes.
+            // `process`, `after_tenure` and the two flags take up to 24 bytes.
             let channel = profile.as_ref().map_or(0, |profile| text(&profile.channel));
-            text(application) + text(program) + channel + 22
+            text(application) + text(program) + channel + 24
         }
         Change::Ticket(ticket) => ticket.to_wire().encoded_len(),
         // A varint of 16 bits takes up to three bytes.
@@ -182,7 +182,7 @@ mod tests {
             Change::Worker {
                 step: WorkerStep::Up { application, program, profile, .. }, ..
             } => {
-                *profile = crate::state::Profile::unless_plain(text.clone(), false);
+                *profile = crate::state::Profile::unless_plain(text.clone(), true, false);
                 (*application, *program) = (text.clone(), text)
             }
             Change::Ticket(ticket) => ticket.namespace = text,
