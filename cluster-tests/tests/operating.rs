@@ -65,13 +65,17 @@ async fn operator_sees_a_node_die_removes_it_and_gets_it_back() {
     let operator = Operator::of(&cluster);
     let (leader, follower) = cluster.roles().await;
     let is_well = |status: &Value| problems(status).is_empty() && status["ready"] == true;
+    let is_healthy = |status: &Value| is_well(status) && status["degraded"] == false;
     for node in cluster.ids() {
-        let status = operator.status_when(&node, "that all is well", is_well).await;
+        let status = operator.status_when(&node, "that all is well", is_healthy).await;
         assert_eq!(status["leader"].as_str(), Some(leader.as_str()));
         assert_eq!(status["node"].as_str(), Some(node.as_str()));
         assert_eq!(status["members"].as_array().unwrap().len(), 3, "{status}");
     }
     let (table, _) = operator.run(&follower, &["status"]).await;
+    // A busy machine can cause warnings, such as about waits, that leave the cluster healthy.
+    let status = operator.status(&follower).await;
+    assert!(is_healthy(&status), "{status}");
     let verdict = if table.contains("Warnings:") { "No problems" } else { "All is well" };
     assert!(table.contains("NAME") && table.contains(verdict), "{table}");
 
