@@ -376,6 +376,21 @@ fn engine_path_and_addresses_of_ipv6_stay_text() {
 }
 
 #[test]
+fn install_gives_haproxy_a_path_that_was_set_after_init() {
+    let project = Project::new();
+    project.init(&[&MACHINES[..], &["--shared-state"]].concat());
+    let install = project.read("install");
+    let (_, rest) = install.split_once("path=$path awk '").unwrap();
+    let (program, _) = rest.split_once("' haproxy.cfg").unwrap();
+    let mut awk = Command::new("awk");
+    awk.arg(program).arg(project.0.path().join("flotilla/haproxy.cfg")).env("path", "'/live'");
+    let rewritten = stdout(awk.output().unwrap());
+    for line in ["path_beg '/live'/\n", "httpchk GET '/live'/active\n", "httpchk GET /readyz\n"] {
+        assert_has(&rewritten, line);
+    }
+}
+
+#[test]
 fn bad_flags_name_the_fix_and_write_nothing() {
     let ten: Vec<_> = (1..=10).map(|last| format!("10.0.0.{last}")).collect();
     let ten = format!("--nodes={}", ten.join(","));
