@@ -7,7 +7,7 @@ use imbl::{OrdMap, OrdSet};
 use smallvec::SmallVec;
 
 /// A list of up to this many rooms is searched, which needs no memory for an index.
-const MAX_SHORT: usize = 64;
+const MAX_SHORT: usize = 32;
 
 /// `T::as_ref` gives the name of a room. `INLINE` rooms need no allocation.
 #[derive(Clone, Debug)]

@@ -14,7 +14,7 @@ const MAX_CIRCLE: usize = 4;
 const READING_ORDERS: [(&str, &str); 5] = [
     (
         "util",
-        "lock system errors interim_log ticks fairness random scheduling limits keys failure_log",
+        "lock system errors interim_log ticks fairness random scheduling limits keys failure_log room_list",
     ),
     ("protocol", "engineio socketio"),
     (

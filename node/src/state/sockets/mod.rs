@@ -238,7 +238,8 @@ impl SocketTable {
         let row = owned(&mut self.rows, id, owner)?;
         let namespace = namespace_mut(&mut self.namespaces, &row.scope);
         for name in rooms {
-            if row.rooms.remove(name) {
+            if row.joined_name(id, name, namespace).is_some() {
+                row.rooms.remove(name);
                 namespace.rooms.leave(name, id, row.scope.owner);
             }
         }
