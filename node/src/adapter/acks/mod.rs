@@ -147,9 +147,18 @@ impl AckCollector {
     /// The packet was sent to `nodes`.
     pub(super) fn handle_asked(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
         self.asked = true;
+        self.add_nodes(nodes);
+    }
+
+    /// These nodes will get the packet, and others may follow.
+    pub(super) fn add_nodes(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
         for node in nodes {
             self.acks_of(node);
         }
+    }
+
+    pub(super) fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().map(|acks| acks.node)
     }
 
     /// `node` reports that `sockets` of its sockets got the packet.

@@ -171,6 +171,7 @@ impl Adapter {
             finish(EmitOutcome::Committed);
             return Receipt::done_yielding();
         }
+        self.note_ack_nodes(&packet);
         let pending = PendingPacketGuard {
             adapter: self.clone(),
             number: self.pending_packets.begin(target),
@@ -245,23 +246,38 @@ impl Adapter {
         }
     }
 
-    /// Determines which nodes must report acks for a packet of this node. Called at the packet's
-    /// position in the log, whose entry has this `index`.
-    ///
-    /// The emit does not wait for a socket that matched at this position but has ended since, or
-    /// is no longer on one of these nodes.
+    /// Notes the nodes that have recipients when a packet with an ack is proposed. By the time of
+    /// [`expect_acks`](Self::expect_acks), the view may already include their later leaves.
+    fn note_ack_nodes(&self, packet: &Change) {
+        if let Change::Packet(packet) = packet
+            && let Some(key) = packet.ack
+        {
+            let raft = &self.cluster.raft;
+            let nodes = raft.read_state(|state| state.nodes_of_target(&self.name, &packet.target));
+            self.cluster.ack_collectors.feed(key, |collector| collector.add_nodes(nodes));
+        }
+    }
+
+    /// Completes the list of nodes that must report acks for a packet of this node. Called at the
+    /// packet's position in the log, whose entry has this `index`.
     pub(in crate::adapter) fn expect_acks(&self, target: &Target, key: u64, index: u64) {
-        let me = self.node_id();
+        let (me, collectors) = (self.node_id(), &self.cluster.ack_collectors);
         // The view includes the packet's entry, so it is new enough even without a lease.
-        let nodes = self.view().nodes_of_target(&self.name, target);
-        let asked = nodes.iter().copied().chain([me]);
-        self.cluster.ack_collectors.feed(key, |collector| collector.handle_asked(asked));
-        // A peer that died before `handle_asked` will not report. Neither will a peer that has
+        let asked = self.view().nodes_of_target(&self.name, target).into_iter().chain([me]);
+        let mut nodes = Vec::new();
+        collectors.feed(key, |collector| {
+            collector.handle_asked(asked);
+            nodes.extend(collector.nodes().filter(|node| *node != me));
+        });
+        // A peer that was lost before `handle_asked` will not report. Neither will a peer that has
         // registered after the packet, because it does not get the packet.
         let view = self.view();
-        let will_report = |peer| view.alive(peer).is_some_and(|incarnation| incarnation < index);
-        for peer in nodes.into_iter().filter(|node| *node != me && !will_report(*node)) {
-            self.cluster.ack_collectors.feed(key, |collector| collector.handle_node_down(peer));
+        let will_report = |peer| {
+            view.alive(peer).is_some_and(|incarnation| incarnation < index)
+                && !self.cluster.raft.is_peer_taken_out(peer)
+        };
+        for peer in nodes.into_iter().filter(|peer| !will_report(*peer)) {
+            collectors.feed(key, |collector| collector.handle_node_down(peer));
         }
     }
 }
@@ -355,6 +371,7 @@ impl Adapter {
         persistence: Option<Persistence>,
     ) -> Receipt {
         let Change::Packet(content) = &packet else { return self.propose(packet) };
+        self.note_ack_nodes(&packet);
         let number = self.pending_packets.begin(content.target.clone());
         let pending = PendingPacketGuard { adapter: self.clone(), number };
         self.propose_until_done(packet, pending, persistence)

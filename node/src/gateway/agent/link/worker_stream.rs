@@ -41,7 +41,7 @@ pub(crate) enum StreamEnd {
     Failed(io::ErrorKind),
     #[error("the worker has sent an invalid websocket frame")]
     InvalidFrame,
-    #[error("the worker has sent nothing for gateway.worker_timeout")]
+    #[error("the worker has sent nothing for gateway.worker_timeout or longer")]
     Silent,
     #[error(
         "the first message must be a hello with version 1 and the field calls; see workers/PROTOCOL.md"
