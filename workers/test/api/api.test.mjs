@@ -171,22 +171,36 @@ test("odd rooms, odd data and oversized packets do not end the link", async (t) 
   await ask(socket, "echo");
 });
 
-test("a handler whose emit is too large sends no ack", async (t) => {
+test("a handler whose emit to its socket is too large sends no ack", async (t) => {
   const io = await serve(t);
   const [client, socket] = await pair(t, io, nodes[0].url);
   const acks = [];
-  socket.on("export", async (sender, bytes, ack) => {
+  socket.on("export", async (bytes, ack) => {
     await new Promise((resolve) => setImmediate(resolve));
-    ({ io, socket })[sender].emit("file", Buffer.alloc(bytes));
+    socket.emit("file", Buffer.alloc(bytes));
     ack();
   });
-  for (const sender of ["socket", "io"]) {
-    const warned = nextWarning(t, /gateway\.max_message_bytes/);
-    client.emit("export", sender, 17_000_000, () => acks.push(sender));
-    await warned;
-    await ask(client, "export", sender, 1);
-  }
+  const warned = nextWarning(t, /gateway\.max_message_bytes/);
+  client.emit("export", 17_000_000, () => acks.push("export"));
+  await warned;
+  await ask(client, "export", 1);
   assert.deepEqual(acks, []);
+});
+
+test("an oversized broadcast or emit to another socket does not withhold an ack", async (t) => {
+  const io = await serve(t);
+  const [client, socket] = await pair(t, io, nodes[0].url);
+  const [, other] = await pair(t, io, nodes[0].url);
+  for (const target of [other, io]) {
+    const handler = Promise.withResolvers();
+    socket.once("save", handler.resolve);
+    const answer = ask(client, "save");
+    const ack = await handler.promise;
+    const warned = nextWarning(t, /gateway\.max_message_bytes/);
+    target.emit("file", Buffer.alloc(17_000_000));
+    ack();
+    await Promise.all([warned, answer]);
+  }
 });
 
 test("a volatile packet is dropped only directly behind another packet", async (t) => {

@@ -62,8 +62,8 @@ class Link {
   step = 0;
   /** The last step whose calls were immediate effects. */
   immediateStep = -1;
-  /** The last step in which a call was too large. Its later acks would report a success, so they are withheld. */
-  failedStep = -1;
+  /** How many frames were dropped because they were too large. */
+  oversizedFrames = 0;
   /** When the last message was read, or the last slice of a backlog began, by `performance.now()`. */
   readAt = 0;
   /** See `linger`. */
@@ -404,7 +404,7 @@ class Link {
       const limit = this.#maxBytes + ENVELOPE_BYTES;
       warn(`A packet of ${bytes} bytes was dropped, because gateway.max_message_bytes is ${limit}. ${fix}`);
       this.#receiver.noteDropped();
-      if (!frame.startsWith('["ack"')) this.failedStep = this.step;
+      this.oversizedFrames += 1;
       // The flush ends the step.
       this.scheduleFlush();
       return 0;

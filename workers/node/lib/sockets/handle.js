@@ -64,6 +64,8 @@ class SocketHandle {
   /** When the last event without an ack was read. Its handler may go on without a sign of that. */
   lastUnackedAt = -Infinity;
   #runningHandlers = 0;
+  /** The link's last step with an oversized emit to this socket. An ack behind that emit would report a success. */
+  #oversizedStep = -1;
   /** The running handlers that began before the worker was told to stop. */
   #earlyHandlers = 0;
   /** @type {Set<import("./pending-acks").PendingEvent> | undefined} the client's events among the running handlers */
@@ -303,14 +305,16 @@ class SocketHandle {
     const fields = `${this.number},${json},${attachments.length}`;
     if (packet.type === PacketType.ACK) {
       this.#pendingAcks.delete(packet.id);
-      if (link.failedStep !== link.step) link.write(`["ack",${fields},${packet.id}]`, attachments);
+      if (this.#oversizedStep !== link.step) link.write(`["ack",${fields},${packet.id}]`, attachments);
       link.noteProgress();
     } else {
       const timeout = flags.timeout === undefined ? 0 : wholeMilliseconds(flags.timeout);
       const ask = this.#ask(packet.id, flags);
       const bits = flagBits(flags) | (this.isInRecoveryCheck ? FROM_CHECK : 0);
+      const { oversizedFrames } = link;
       const isWritten = this.#write(`["send",${fields},${bits},${ask},${timeout}]`, attachments, kindOfEmit(bits, ask));
       if (!isWritten) this.dispatcher.questions.end(ask, false);
+      if (link.oversizedFrames > oversizedFrames) this.#oversizedStep = link.step;
     }
     if (connection.isWatched) connection.notifyPacket({ ...packet, nsp: this.namespace }, flags);
   }
