@@ -293,6 +293,35 @@ test("at process.exit(0), a bundled job skips a node that is down, and fails if 
   await until("the emit", () => seen.includes(1));
 });
 
+test("at process.exit(0), a bundled job sends its Redis key, and fails if the nodes refuse it", async (t) => {
+  const url = await listen(t, ({ headers }, response) => {
+    if (headers["flotilla-channel"] !== "back%20office") return response.end("{}");
+    response.writeHead(409).end(JSON.stringify({ error: { code: "OtherChannel", message: "no", happened: "no" } }));
+  });
+  const args = await bundled(`const { Emitter } = require("@flotilla/socket.io/emitter");
+    new Emitter({ publish() {} }, { key: "back office" }).emit("news");
+    process.exit(0);`);
+  const job = new Process(process.execPath, args, { FLOTILLA_PUSH_URL: url });
+  assert.equal(await within("the end of the job", job.ended), 1);
+  assert.match(job.output, /exits before 1 calls .* HTTP 409 OtherChannel/);
+});
+
+test("at process.exit(0), a bundled job turns to the next node, and repeats only what has not happened", async (t) => {
+  const args = await bundled(`const emitter = new (require("@flotilla/socket.io/emitter").Emitter)();
+    for (const event of ["first", "second"]) emitter.emit(event);
+    process.exit(0);`);
+  for (const [answer, exitCode, events] of [
+    [[503, "Draining"], 0, ["first", "second"]],
+    [[429, "QueueFull"], 0, ["first", "second"]],
+    [[504, "Timeout"], 1, ["second"]],
+  ]) {
+    const [failing, healthy] = [await standIn(t, [answer, answer]), await standIn(t, [])];
+    const job = new Process(process.execPath, args, { FLOTILLA_PUSH_URL: `${failing.url},${healthy.url}` });
+    assert.equal(await within("the end of the job", job.ended), exitCode);
+    assert.deepEqual([failing.calls.length, healthy.calls.map(({ body }) => body.event)], [1, events]);
+  }
+});
+
 test("process.exit(0) becomes 1 if no node confirms the last emit", async (t) => {
   const code = 'new (require("@flotilla/socket.io/emitter").Emitter)().emit("news"); process.exit(0);';
   const job = new Process(
@@ -312,13 +341,13 @@ test("after its timeout, a call says whether it may have happened", async (t) =>
   await assert.rejects(emitter.emit("a"), { code: "Unreachable", happened: "unknown" });
 });
 
-test("the keys of the Redis emitter cause only one warning", async () => {
+test("the key of the Redis emitter causes no warning", async () => {
   const code = `const { Emitter } = require("@flotilla/socket.io/emitter");
     for (const key of ["shop", "shop", "blog"]) console.log(new Emitter({ publish() {} }, { key }).of("/a") && key);`;
   const env = { FLOTILLA_PUSH_URL: urls[0], FLOTILLA_PUSH_KEY: key };
   const job = new Process(process.execPath, ["-e", code], env, { cwd: path("") });
   assert.equal(await within("the end of the job", job.ended), 0);
-  assert.equal(job.output.match(/option key has no effect/g).length, 1);
+  assert.doesNotMatch(job.output, /warning|no effect/i);
 });
 
 test("bad options and arguments throw at once", () => {

@@ -87,16 +87,15 @@ test("a kept adapter has all its members", async (t) => {
   }
 });
 
-test("the emitter has all members, and each option of the Redis emitter warns once", (t) => {
+test("the emitter has all members, and each ignored option of the Redis emitter warns once", (t) => {
   const warnings = printedWarnings(t);
   setVariable(t, "FLOTILLA_PUSH_URL", "http://127.0.0.1:1");
   const client = { publish() {} };
   const types = "@socket.io/redis-emitter/dist/index";
-  const emitter = new Emitter(client, { key: "socket.io" }).of("/shop");
+  const emitter = new Emitter(client, { key: "shop" }).of("/shop");
   assert.deepEqual(missing([...declared(types, "Emitter"), ...membersOf(RedisEmitter.prototype)], emitter), []);
   assert.deepEqual(missing(declared(types, "BroadcastOperator"), emitter.to("deck")), []);
   assert.deepEqual([emitter.redisClient, warnings], [client, []]);
-  // A second key throws in this process. emitter.test.mjs has its warning.
   const options = declared(types, "EmitterOptions").filter((name) => name !== "key");
   for (const name of [...options, ...options]) new Emitter(client, { [name]: "other" });
   assert.deepEqual(

@@ -37,12 +37,6 @@ const namespaceName = (name) => (name.startsWith("/") ? name : `/${name}`);
 
 /** @param {any} options of the Redis emitter */
 function checkRedisOptions(options) {
-  if (options?.key && options.key !== "socket.io")
-    printOnce(
-      "emitter key",
-      "The Redis emitter's option key has no effect unless the workers have a Redis adapter with a different key. " +
-        "Without one, this emitter reaches the clients of the cluster at FLOTILLA_PUSH_URL",
-    );
   if (options?.parser)
     printOnce(
       "emitter parser",

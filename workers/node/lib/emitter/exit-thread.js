@@ -40,20 +40,27 @@ async function sendBacklogs({ backlogs, port, done }) {
 const BUNDLED_SENDER = String.raw`
 const { backlogs, port, done } = require("node:worker_threads").workerData;
 
-function post(url, { key, tls }, idempotencyKey, body) {
+async function readError(response) {
+  if (response.statusCode < 300) return void response.resume();
+  const answer = await require("node:stream/consumers").json(response).catch(() => undefined);
+  const { code, message, happened } = answer?.error ?? {};
+  return { message: "HTTP " + response.statusCode + (code ? " " + code + ": " + message : ""), happened };
+}
+
+function post(url, { key, tls }, idempotencyKey, channel, body) {
   const headers = { "content-type": "application/json" };
   if (key) headers.authorization = "Bearer " + key;
   if (idempotencyKey) headers["idempotency-key"] = idempotencyKey;
+  if (channel) headers["flotilla-channel"] = encodeURIComponent(channel);
   let wasConnected = false;
   return new Promise((resolve) =>
     require("node:" + url.protocol.slice(0, -1))
       .request(url, { ...tls, method: "POST", headers, agent: false })
       .on("socket", (socket) => socket.once("connect", () => (wasConnected = true)))
-      .on("response", (response) => {
-        const status = response.resume().statusCode;
-        resolve({ wasConnected, error: status >= 300 && "HTTP " + status });
-      })
-      .on("error", ({ message, code }) => resolve({ wasConnected, error: message || code || "no response" }))
+      .on("response", (response) => resolve(readError(response)))
+      .on("error", ({ message, code }) =>
+        resolve({ message: message || code || "no response", happened: wasConnected ? "unknown" : "no" }),
+      )
       .end(body),
   );
 }
@@ -66,12 +73,12 @@ async function send(nodes, options, calls) {
   for (let left = nodes.length; left > 0; left--) {
     const url = new URL(nodes[0].trim());
     url.pathname = url.pathname.replace(/(\/v1)?\/*$/, "/v1/" + (isBatch ? "batch" : calls[0].name));
-    const { wasConnected, error } = await post(url, options, key, body);
+    const error = await post(url, options, key, calls[0].channel, body);
     if (!error) return undefined;
-    failure = "The request to the node at " + url.host + " failed: " + error;
-    // Without a key, a call that may have arrived must not be repeated.
-    if (!key && wasConnected) break;
+    failure = "The request to the node at " + url.host + " failed: " + error.message;
     nodes.push(nodes.shift());
+    // Without a key, a call that may have happened must not be repeated.
+    if (!key && error.happened !== "no") break;
   }
   return failure;
 }
