@@ -15,7 +15,7 @@ from flotilla_worker.emitter.batch import Batch, without_blocking
 
 from .adapters.bridged_manager import is_queue
 from .adapters.kept_manager import KeptManager
-from .adapters.queues import ManagerMembers, attach, check_no_filter, has_other_channel, note_refusal
+from .adapters.queues import ManagerMembers, attach, check_no_filter, has_other_channel, note_refusal, unrouted
 from .adapters.replaced_manager import check_manager, route_calls, show_through
 from .calls import local_servers
 from .calls.bridge import Bridge, Runner
@@ -190,7 +190,7 @@ class BaseServer:
         if kept := self._kept(session):
             await kept.change_room(kind, sid, room, namespace or "/")
         elif (emitter := self._pushing()) and await self._try_push(
-            getattr(emitter, method), sid, namespace, room, session=session
+            unrouted(emitter, method), sid, namespace, room, session=session
         ):
             return
         elif self.bridge:
@@ -217,7 +217,7 @@ class BaseServer:
         if kept := self._kept(session, is_local or self._is_own(sid, namespace)):
             await kept.disconnect(sid, namespace or "/")
         elif (emitter := self._pushing(is_local and session is None)) and await self._try_push(
-            emitter.disconnect, sid, namespace, session=session
+            unrouted(emitter, "disconnect"), sid, namespace, session=session
         ):
             return
         elif self.bridge:

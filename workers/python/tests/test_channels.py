@@ -88,6 +88,37 @@ def test_job_without_a_server_publishes_if_the_nodes_refuse_its_channel(destinat
     assert destinations == [expected, expected]
 
 
+SERVERS = {
+    "threads": lambda channel: Server(Manager(QUEUE_URL, channel, True), async_mode="threading"),
+    "Flask-SocketIO": lambda channel: SENDERS["Flask-SocketIO"](channel).server,
+    "asyncio": SENDERS["server for asyncio"],
+    "subclass": SENDERS["server with a subclass"],
+}
+
+
+@pytest.mark.usefixtures("shop_cluster")
+@pytest.mark.parametrize("create", SERVERS.values(), ids=SERVERS)
+@pytest.mark.parametrize("first", ["emit", "close_room", "enter_room", "leave_room", "disconnect"])
+@pytest.mark.parametrize(("channel", "expected"), [("staff", "queue"), ("shop", "cluster")])
+def test_server_of_a_job_publishes_whichever_call_the_nodes_refuse(destinations, create, first, channel, expected):
+    server = create(channel)
+    for name in first, "emit":
+        if inspect.iscoroutine(result := getattr(server, name)("orders", "/")):
+            asyncio.run(result)
+    assert destinations == [expected, expected]
+
+
+@pytest.mark.usefixtures("shop_cluster")
+def test_each_refused_channel_causes_one_warning(monkeypatch):
+    monkeypatch.setattr(queues, "log", log := Mock())
+    for channel in "socketio", "shop", "socketio", "staff":
+        Manager(QUEUE_URL, channel, True).emit("order", 1)
+    assert [call.args for call in log.warning.call_args_list] == [
+        (queues.OTHER_CHANNEL, "socketio"),
+        (queues.OTHER_CHANNEL, "staff"),
+    ]
+
+
 @pytest.mark.usefixtures("shop_cluster")
 def test_refused_call_that_the_queue_cannot_take_raises(destinations):
     with pytest.raises(PushError, match="OtherChannel"):

@@ -31,6 +31,11 @@ FILTER_ON_QUEUE = (
     "A session filter cannot be sent to the channel %r, which is not the channel of this application. Use "
     "flotilla_socketio.Emitter to reach the clients of the cluster"
 )
+OTHER_CHANNEL = (
+    "a client manager has the channel %r, and your application has a different channel, so the manager publishes to "
+    "its message queue and reaches no client of this cluster. If it is meant for these clients, give it the "
+    "application's channel"
+)
 
 # The channels that the nodes have refused. A job without a server learns the difference only from them.
 refused_channels = set[str]()
@@ -57,7 +62,14 @@ def note_refusal(manager: Any, error: PushError) -> None:
     """Raises `error` unless the manager's queue can take the call, because the cluster serves another application."""
     if error.code != "OtherChannel" or manager is None or is_collecting():
         raise error
-    refused_channels.add(manager.channel)
+    if manager.channel not in refused_channels:
+        refused_channels.add(manager.channel)
+        log.warning(OTHER_CHANNEL, manager.channel)
+
+
+def unrouted(emitter: Emitter, name: str) -> Callable[..., object]:
+    """Returns the emitter's own method. That of a write-only manager would repeat a refused call without the server."""
+    return functools.partial(getattr(type(emitter), name), emitter)
 
 
 def retrying_on_queue(manager: Any, call: Callable[[], Any]) -> object:
