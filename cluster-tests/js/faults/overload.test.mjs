@@ -33,6 +33,7 @@ const reconnect = ({ choices }) => (choices.handover = "reconnect");
 const end = (process, cause, over) => (record) => record.disruptions.push({ process, cause, at: 9000, over });
 const kill = (process) => end(process, "SIGKILL", 9000);
 const silence = (count) => (record) => record.looks.slice(0, count).forEach(({ status }) => status.warnings.pop());
+const reportCrash = ({ looks }) => looks[9].status.warnings.push('the worker "w2-1" crashed or lost its connection');
 const elect = ({ looks }) => (looks[20].term = 2);
 const block = (count) => (record) => record.looks.slice(-count).forEach((look) => delete look.status);
 
@@ -53,6 +54,8 @@ const CASES = [
   ["a silent status", [silence(30)], ["warnings"]],
   ["a late warning", [silence(22)], ["earlyWarning"]],
   ["a warning of an idle worker", [({ looks }) => looks[9].status.warnings.push("w2-1")], ["warnings"]],
+  ["the crash report of a killed worker", [kill("w2-1"), reportCrash], []],
+  ["the crash report of a worker that nobody has killed", [reportCrash], ["warnings"]],
   ["a missing alert", [({ alerts }) => alerts.pop()], ["warnings"]],
   ["a new warning that degrades", [({ looks }) => (looks[9].status.degraded = true)], ["verdict"]],
   ["a few looks without a status", [block(15)], []],

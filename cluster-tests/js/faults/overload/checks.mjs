@@ -129,8 +129,20 @@ function culpritsOf(record) {
   return new Set(loadOf(record).flatMap(namesOf));
 }
 
-const namedIn = ({ status }, { choices }) =>
-  status?.warnings?.join(" ").match(hasWorkers(choices) ? /\bw\d+-\d+\b/g : /\bn\d\b/g) ?? [];
+/**
+ * The status reports a crash for ten minutes, whatever the load is. This leaves out those reports.
+ * @param {string[] | undefined} warnings
+ * @param {Pick<Record, "disruptions">} record
+ */
+export function withoutCrashReports(warnings, { disruptions }) {
+  const killed = disruptions.filter(({ cause }) => cause === "SIGKILL" || cause === "hang");
+  return warnings?.filter((text) => !killed.some(({ process }) => text.startsWith(`the worker "${process}" crashed`)));
+}
+
+const namedIn = ({ status }, record) =>
+  withoutCrashReports(status?.warnings, record)
+    ?.join(" ")
+    .match(hasWorkers(record.choices) ? /\bw\d+-\d+\b/g : /\bn\d\b/g) ?? [];
 
 /** @typedef {{[name: string]: (ours: Record, official?: Record) => Iterable<string>}} Rules */
 

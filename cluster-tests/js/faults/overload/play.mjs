@@ -9,7 +9,7 @@ import { PATIENCE, within } from "../../lib/until.mjs";
 import { WEBHOOK_SECRET } from "../../presence/backend.mjs";
 import { scrape } from "../blame.mjs";
 import { IS_TIMED, appOf, planProduction, untilHealthy } from "../site.mjs";
-import { WORKER_TIMEOUT, isOpen, rateOf } from "./checks.mjs";
+import { WORKER_TIMEOUT, isOpen, rateOf, withoutCrashReports } from "./checks.mjs";
 import { Crowd } from "./crowd.mjs";
 import { LOADS } from "./loads.mjs";
 import { hasWorkers } from "./rows.mjs";
@@ -242,7 +242,7 @@ export class Play extends Deployment {
   async untilHealed() {
     await this.#untilServed();
     await untilHealthy(this);
-    const warnings = async () => (await this.nodes[0].status()).warnings;
+    const warnings = async () => withoutCrashReports((await this.nodes[0].status()).warnings, this);
     const haveEnded = async () => (await warnings())?.length === 0;
     // If the late acks come in one burst, their event looks rare. Its warning then lasts until a later ack is in time.
     const timer = this.#sendLightEvents();
