@@ -218,7 +218,12 @@ test("with --nodes, clients miss no emit when a node is killed, and that node st
   const io = await serve(t, {}, { node: cluster });
   io.use((socket, proceed) => (socket.join("numbers"), proceed()));
   // A client reconnects if its node does not know a worker yet, and the next node then gets it.
-  for (const { admin_port } of (await status()).members) {
+  // The status has a node's admin port only if that node has responded.
+  const members = await until("a report of each node", async () => {
+    const { members } = await status();
+    return members.length === 3 && members.every(({ admin_port }) => admin_port) && members;
+  });
+  for (const { admin_port } of members) {
     const metric = (name) => metricOf({ addresses: { admin: `127.0.0.1:${admin_port}` } }, name);
     const known = async () => (await metric("flotilla_workers")) + (await metric("flotilla_remote_workers"));
     await until("the worker at each node", known);
