@@ -1,5 +1,6 @@
-"""The size of a link's turns, and the frame `move`."""
+"""The size and the order of a link's turns, and the frame `move`."""
 
+import json
 from unittest.mock import Mock
 
 import pytest
@@ -11,11 +12,11 @@ from flotilla_worker.link.link_core import REPORT_SECONDS, RESTART_SECONDS, Link
 class Link:
     """A core with a clock that only the handlers and the test advance."""
 
-    def __init__(self):
+    def __init__(self, **welcome):
         self.now = 100.0
         self.receiver = Mock()
         host = Mock(is_stopping=False, submitted_jobs=0, open_receiver=self.open_receiver)
-        node = Node("ws://a:6001/v1/workers", "127.0.0.1", {"max_message_bytes": 2**20, "settled": 0})
+        node = Node("ws://a:6001/v1/workers", "127.0.0.1", {"max_message_bytes": 2**20, "settled": 0, **welcome})
         self.core = LinkCore(
             host, Mock(outbound=Outbound(True, Mock())), node, wake=lambda: None, clock=lambda: self.now
         )
@@ -92,6 +93,44 @@ def test_turn_that_ends_early_does_not_raise_the_limit(link, kind):
     link.core.receive([["event", 1], [kind, 1]])
     assert link.run_turn() == 1
     assert link.run_burst(100)[0] == 16
+
+
+def turns_of(link, frames):
+    """Yields the frames of each turn, and the number of frames that are done after it."""
+    link.core.receive(frames)
+    while link.core.has_frames:
+        link.run_turn()
+        sent = [frame for message in link.core.take_messages() for frame in json.loads(message[0])[1:]]
+        done = sum(frame[1] for frame in sent if frame[0] == "done")
+        yield [call.args[0] for call in link.receiver.receive.call_args_list], done
+
+
+def test_handshakes_overtake_a_backlog_and_are_done_in_order(link):
+    events = [["event", 1]] * 20
+    requests = [["request", number, {}] for number in range(10)]
+    assert list(turns_of(link, events + requests)) == [
+        (requests[:8], 0),
+        (requests[8:], 0),
+        (events[:8], 8),
+        (events[8:], 16),
+        ([], 6),
+    ]
+
+
+def test_handshake_without_a_backlog_keeps_its_place(link):
+    frames = [["event", 1], ["request", 1, {}], ["event", 1]]
+    assert list(turns_of(link, frames)) == [(frames, 3)]
+
+
+def test_slow_handshakes_run_one_in_each_turn(link):
+    link.core.receive([["event", 1]] * 20 + [["request", number, {}] for number in range(11)])
+    assert [link.run_turn(10 * REPORT_SECONDS) for _ in range(4)] == [8, 1, 1, 1]
+
+
+def test_handshake_waits_until_a_standby_is_active():
+    link = Link(placement="single")
+    frames = [*[["connect", 1]] * 30, ["request", 1, {}]]
+    assert [handled for handled, _ in turns_of(link, frames)][:2] == [frames[:8], frames[-1:]]
 
 
 @pytest.mark.parametrize(("details", "is_return"), [([], False), (["preferred"], True), (["unknown"], False)])

@@ -44,9 +44,14 @@ export async function scriptedServer(t, welcome, { flotilla, ...options } = {}) 
   return { io, link, relink };
 }
 
-/** Asks the worker about a WebSocket handshake, as a node does. `details` replace those of the frame `request`. */
+/** The frame for a WebSocket handshake. `details` replace its fields. */
+export function requestFrame(q, details) {
+  return ["request", q, { ...CONNECTION, id: `r${q}`, method: "GET", origin_allowed: false, ...details }];
+}
+
+/** Asks the worker about a handshake, as a node does. */
 export async function verdictOf(link, details) {
-  link.send(["request", 1, { ...CONNECTION, id: "r1", method: "GET", origin_allowed: false, ...details }]);
+  link.send(requestFrame(1, details));
   return (await link.take("verdict"))[2];
 }
 

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { WebSocketClient } from "../../node/lib/link/websocket.js";
 import { until } from "../lib/cluster.mjs";
-import { admit, connectFrame, scriptedServer, sync } from "../lib/scripted-server.mjs";
+import { admit, connectFrame, requestFrame, scriptedServer, sync } from "../lib/scripted-server.mjs";
 
 const events = (count) => Array.from({ length: count }, (_, index) => ["event", 1, ["work"], 0, index + 1]);
 const acks = (frames) => frames.filter(([kind]) => kind === "ack").length;
@@ -74,6 +74,47 @@ test("a standby's question overtakes a backlog, and counts once", async (t) => {
   await until("six frames", () => link.frames.reduce((sum, [kind, n]) => sum + (kind === "done" ? n : 0), 0) === 6);
   const kinds = link.frames.map(([kind]) => kind).filter((kind) => kind !== "done");
   assert.deepEqual(kinds, ["ack", "server_answer", "ack", "ack", "ack", "ack"]);
+});
+
+test("handshakes overtake a backlog, and are done in order", async (t) => {
+  const { io, link, socket, runs, work } = await busyServer(t);
+  const runsAtHandshakes = [];
+  io.engine.use((request, response, proceed) => (runsAtHandshakes.push(runs.length), proceed()));
+  socket.on("work", (ack) => (work(), ack()));
+  link.send(...events(200), requestFrame(1), requestFrame(2));
+  const done = (frames) => frames.reduce((sum, [kind, count]) => sum + (kind === "done" ? count : 0), 0);
+  const verdicts = () => link.frames.filter(([kind]) => kind === "verdict").map(([, question]) => question);
+  await until("all frames", () => done(link.frames) === 202 && verdicts().length === 2);
+  assert.deepEqual(verdicts(), [1, 2]);
+  assert.equal(runsAtHandshakes.length, 2);
+  assert.ok(Math.max(...runsAtHandshakes) < 20, String(runsAtHandshakes));
+  const lastAck = link.frames.findLastIndex(([kind]) => kind === "ack");
+  const early = link.frames.slice(0, lastAck);
+  assert.equal(done(early), acks(early));
+});
+
+test("a handshake waits for the frame that makes a standby active", async (t) => {
+  const { io, link } = await scriptedServer(t, { placement: "single" });
+  const order = [];
+  io.engine.use((request, response, proceed) => (order.push(request.url.endsWith("&new")), proceed()));
+  const now = performance.now.bind(performance);
+  t.after(() => delete performance.now);
+  io.on("work", () => (performance.now = () => now() + 1000));
+  const request = requestFrame(1, { url: "/socket.io/?EIO=4&transport=websocket&new" });
+  link.send(["lease", 1e9, false], ["server_event", "/", ["work"], 0], connectFrame(1), request);
+  await link.take("verdict");
+  assert.deepEqual(order, [false, true]);
+});
+
+test("slow handshakes do not stop a backlog", async (t) => {
+  const { io, link, socket, work } = await busyServer(t);
+  const order = [];
+  io.engine.use((request, response, proceed) => (work(), order.push("handshake"), proceed()));
+  socket.on("work", () => (work(), order.push("event")));
+  link.send(...events(50), ...Array.from({ length: 5 }, (_, index) => requestFrame(index + 1)));
+  await until("all handlers", () => order.length === 55);
+  assert.ok(!order.join().includes("handshake,handshake"), order.join());
+  assert.equal(order.at(-1), "event");
 });
 
 test("with the handover reconnect, the client of a lost worker is closed ahead of a backlog", async (t) => {

@@ -5,6 +5,7 @@ const { DIAL_TIMEOUT_MS, NO_ANSWER } = require("./dialer");
 const { Heartbeat } = require("./heartbeat");
 const { Lease } = require("./lease");
 const { NO_ATTACHMENTS, decode } = require("./payload");
+const { Role } = require("../standby/role");
 const {
   clearInterval,
   clearTimeout,
@@ -22,7 +23,7 @@ const { NO_LISTENER } = require("./websocket");
 /** @import { NodeFrame, Welcome, WorkerFrame } from "./frames" */
 /**
  * @typedef {import("./websocket").Failure} Failure
- * @typedef {{ receive(frame: NodeFrame): void, receiveSettings(offer: any): void, isUrgent(frame: NodeFrame): boolean, dropBacklog(backlog: NodeFrame[]): void, finishMessage(): void, noteDropped(): void, noteWorkers(count: number): void, checkSilence(): void, worker: { outbound: { isFenced: boolean, numberDone(): number } } }} Receiver
+ * @typedef {{ receive(frame: NodeFrame): void, receiveSettings(offer: any): void, isUrgent(frame: NodeFrame): boolean, dropBacklog(backlog: NodeFrame[]): void, finishMessage(): void, noteDropped(): void, noteWorkers(count: number): void, checkSilence(): void, worker: { outbound: { isFenced: boolean, role: string, numberDone(): number } } }} Receiver
  */
 
 const CLOSE_TIMEOUT_MS = 5000;
@@ -96,6 +97,8 @@ class Link {
   /** @type {NodeFrame[]} */
   #inbox = [];
   #position = 0;
+  /** @type {number[]} the indexes of the unhandled `request` frames that were in the inbox when the slice began */
+  #requests = [];
   #handled = 0;
   /** The frames of the next message, each after a comma. */
   #frames = "";
@@ -330,21 +333,39 @@ class Link {
     // Without a quorum, an ack waits for the calls in its message, so each event gets a message of its own.
     if (this.#bytes > this.#maxBytes / 2 || this.#receiver.worker.outbound.isFenced) this.flush();
     this.step += 1;
-    this.#handled += 1;
     this.scheduleFlush();
-    const frame = this.#inbox[this.#position++];
-    const isLast = this.#position === this.#inbox.length;
-    if (isLast) {
-      this.#inbox = [];
-      this.#position = 0;
-    }
-    const next = isLast ? this.#finishInTick : this.#handleInTick;
+    const frame = (this.#requests.length > 0 && this.#takeRequest()) || this.#takeFrame();
+    const next = this.#inbox.length === 0 ? this.#finishInTick : this.#handleInTick;
     // Socket.IO runs the `connection` handlers in a tick that follows settled promises.
     RESOLVED.then(frame[0] === "connect" ? () => nextTick(() => RESOLVED.then(next)) : next);
     this.#isReceiving = true;
     this.#receiver.receive(frame);
     this.#isReceiving = false;
   };
+
+  #takeFrame() {
+    if (this.#requests[0] === this.#position) this.#requests.shift();
+    const frame = this.#inbox[this.#position++];
+    this.#handled += 1;
+    if (this.#position === this.#inbox.length) {
+      this.#inbox = [];
+      this.#position = 0;
+    }
+    return frame;
+  }
+
+  /**
+   * Handshakes overtake a backlog, because a client's handshake times out after 20 s. Their `done` stays in order.
+   * @returns {NodeFrame | undefined}
+   */
+  #takeRequest() {
+    // A standby would drop the emits of HTTP middleware. An earlier frame will make it active.
+    if (this.#receiver.worker.outbound.role !== Role.ACTIVE) return;
+    // Each slice also handles the oldest frame, so that the backlog advances.
+    if (performance.now() > this.readAt + SLICE_MS) return;
+    const index = /** @type {number} */ (this.#requests.shift());
+    return this.#inbox.splice(index, 1, IGNORED)[0];
+  }
 
   #handleInTick = () => nextTick(this.#handleNext);
   #finishInTick = () => nextTick(this.#finishFrames);
@@ -358,18 +379,22 @@ class Link {
     this.#inbox = this.isOpen ? backlog : [];
     this.#position = 0;
     this.#slices += 1;
-    this.readAt = performance.now();
+    this.#requests = [];
     for (const [index, frame] of this.#inbox.entries()) {
+      if (frame[0] === "request") this.#requests.push(index);
       if (!this.#receiver.isUrgent(frame)) continue;
       this.#inbox[index] = IGNORED;
       this.#receiver.receive(frame);
     }
+    this.readAt = performance.now();
     if (this.#inbox.length > 0) this.#handleInTick();
   }
 
   /** @returns {() => boolean} tells whether the frames that wait now have been handled */
   watchBacklog() {
-    const last = this.#inbox.findLast((frame) => frame !== IGNORED && !this.#receiver.isUrgent(frame));
+    /** @param {NodeFrame} frame */
+    const mayOvertake = (frame) => frame === IGNORED || frame[0] === "request" || this.#receiver.isUrgent(frame);
+    const last = this.#inbox.findLast((frame) => !mayOvertake(frame));
     return () => !last || !this.#inbox.includes(last, this.#position);
   }
 

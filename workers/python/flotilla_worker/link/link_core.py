@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, Protocol
 from ..calls.handler_runs import Run
 from ..settings import NODE_WAIT, Nodes, drain_seconds, log
 from ..sockets.open_events import OpenEvents
+from ..standby.role import Role
 from .backlog_report import BacklogReport
 from .frames import ConnectFrame, Frame
 from .liveness import Liveness
@@ -170,6 +171,8 @@ class LinkCore:
         self._welcome = node.welcome
         # The node limits the frames that are not done.
         self._inbox = deque[Frame]()
+        # The unhandled `request` frames in the inbox.
+        self._requests = deque[Frame]()
         self._added_frames = self._passed_frames = 0
         # The events of the node's own clients that have not run, because the node had closed the link.
         self._skipped_events = 0
@@ -249,6 +252,8 @@ class LinkCore:
                 self._steps.add("stopping")
             elif frame[0] == "connect" and len(self._inbox) > FIRST_TURN_FRAMES:
                 self._receiver.look_ahead(frame)
+            elif frame[0] == "request":
+                self._requests.append(frame)
             self._inbox.append(frame)
         self._added_frames += len(frames)
         return ticket
@@ -266,6 +271,9 @@ class LinkCore:
         self._report_at = self._turn_began + REPORT_SECONDS
         if self._turn_frames > FIRST_TURN_FRAMES and self._turn_began > self._large_turn_at + RESTART_SECONDS:
             self._turn_frames = FIRST_TURN_FRAMES
+        # A standby would drop the emits of HTTP middleware. An earlier frame will make it active.
+        if self._requests and len(self._inbox) > self._turn_frames and self._outbound.role is Role.ACTIVE:
+            return self._begin_handshakes()
         previous = "connected"
         has_events = False
         # Without a quorum, an ack waits for the calls in its message, so each event gets a message of its own.
@@ -291,11 +299,24 @@ class LinkCore:
             if frame[0] == "event" and not self._receiver.reconnects:
                 self._outbox.run = Run(self._receiver.is_local(frame[1]), self._passed_frames)
                 self._outbound.follow(self._outbox.run)
-            self._pass_on(self._inbox.popleft())
+            self._inbox.popleft()
+            if kind != "request":
+                self._pass_on(frame)
+            elif self._requests and self._requests[0] is frame:
+                self._pass_on(self._requests.popleft())
             # Only the last job counts: a `connect` may first end an older socket, which no other worker would do.
             if kind in REPEATED_FRAMES and not self._receiver.reconnects and self._host.submitted_jobs > jobs:
                 self._outbox.immediate_jobs.add(self._host.submitted_jobs)
         self._turn_size = len(self._turn)
+
+    def _begin_handshakes(self) -> None:
+        """Handshakes overtake a backlog in a turn of their own, because a client's handshake times out after 20 s.
+
+        Their frames also stay in the inbox, because `done` counts frames in their order.
+        """
+        self._turn_size = 0
+        for _ in range(min(self._turn_frames, len(self._requests))):
+            self._pass_on(self._requests.popleft())
 
     def end_turn(self) -> None:
         self._handled += len(self._turn)
@@ -322,6 +343,7 @@ class LinkCore:
         if count := self._skipped_events + self._count_local_events():
             log.warning(LEFT_EVENTS, count)
         self._inbox.clear()
+        self._requests.clear()
 
     def note_failure(self) -> None:
         """A node that stops has read all calls before its `released`, and may then close the link."""
