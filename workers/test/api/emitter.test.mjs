@@ -9,6 +9,7 @@ import { Emitter } from "@flotilla/socket.io/emitter";
 import { build } from "esbuild";
 import { next } from "../lib/clients.mjs";
 import { Cluster, Process, path, until, within } from "../lib/cluster.mjs";
+import { reservedPort } from "../lib/ports.mjs";
 import { connected, serve } from "../lib/servers.mjs";
 
 const cluster = new Cluster();
@@ -281,10 +282,7 @@ test("at process.exit(0), a bundled job skips a node that is down, and fails if 
   const args = await bundled(
     'new (require("@flotilla/socket.io/emitter").Emitter)().emit("news", 1); process.exit(0);',
   );
-  const closed = createServer().listen(0, "127.0.0.1");
-  await once(closed, "listening");
-  const FLOTILLA_PUSH_URL = `http://127.0.0.1:${closed.address().port}, ${urls[0]}/v1/`;
-  closed.close();
+  const FLOTILLA_PUSH_URL = `http://127.0.0.1:${await reservedPort(t)}, ${urls[0]}/v1/`;
   const refused = new Process(process.execPath, args, { FLOTILLA_PUSH_URL, FLOTILLA_PUSH_KEY: "wrong" });
   assert.equal(await within("the end of the job", refused.ended), 1);
   assert.match(refused.output, /exits before 1 calls .* HTTP 401/);
