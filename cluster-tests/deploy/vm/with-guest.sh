@@ -27,7 +27,7 @@ mount --bind "$TMPDIR/hosts" /etc/hosts
 # Emulation is several times faster with one processor, fixed addresses and small pages.
 processor=(-accel "tcg,tb-size=2047" -cpu "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt" -smp 1)
 kernel="norandmaps transparent_hugepage=never mitigations=off tsc=reliable nowatchdog init_on_alloc=0 apparmor=0 audit=0"
-[ ! -w /dev/kvm ] || processor=(-accel kvm -cpu host -smp 2)
+[ ! -w /dev/kvm ] || [ "${KVM-}" = 0 ] || processor=(-accel kvm -cpu host -smp 2)
 echo "booting a guest with ${processor[1]%%,*}. Its logs are in $work/logs"
 qemu-system-x86_64 "${processor[@]}" -m 4G -nodefaults -display none -no-reboot -serial "file:$work/logs/console.log" \
     -kernel "$work/guest/vmlinuz" -initrd "$work/guest/initrd.cpio" -append "console=ttyS0 quiet net.ifnames=0 panic=-1 $kernel" \
